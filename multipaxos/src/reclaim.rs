@@ -29,7 +29,7 @@ pub(crate) struct WalMarks {
     /// The last slot of the record that opened the latest mark.
     latest_mark_start: Index,
     /// Bytes of the slots from that record on.
-    unmarked_bytes: usize,
+    bytes_since_mark: usize,
     /// Records before this position have been released.
     released_before: Lsn,
 }
@@ -38,9 +38,10 @@ impl WalMarks {
     /// Notes that the newest record, `lsn`, holds slots up to `last`.
     #[inline]
     pub(crate) fn record_write(&mut self, lsn: Lsn, last: Index, bytes: usize) {
-        self.unmarked_bytes += bytes;
+        self.bytes_since_mark += bytes;
         let exceeds_interval = |(mark_lsn, _): &(Lsn, Index)| {
-            self.unmarked_bytes > MARK_INTERVAL_BYTES || mark_lsn.0 + MARK_INTERVAL_RECORDS <= lsn.0
+            self.bytes_since_mark > MARK_INTERVAL_BYTES
+                || mark_lsn.0 + MARK_INTERVAL_RECORDS <= lsn.0
         };
         // In a long log, additional marks would only displace the older ones.
         let is_due = last.0 >= self.latest_mark_start.0 + MARK_INTERVAL_SLOTS
@@ -52,7 +53,7 @@ impl WalMarks {
             Some((_, marked_index)) if *marked_index >= last => {}
             Some((_, marked_index)) if !is_due => *marked_index = last,
             _ => {
-                (self.latest_mark_start, self.unmarked_bytes) = (last, bytes);
+                (self.latest_mark_start, self.bytes_since_mark) = (last, bytes);
                 self.marks.push_back((lsn, last));
                 if self.marks.len() > MARKS_MAX {
                     let pairs = self.marks.make_contiguous().chunks(2);

@@ -430,7 +430,7 @@ mod tests {
 
     #[test]
     fn a_node_without_a_log_is_distinguished_from_a_starting_node() {
-        let parse_status = |status: &str| parsed(NodeId(1), status);
+        let parse_status = |status: &str| parse_node_status(NodeId(1), status);
         let paxos = parse_status(r#"{ "status": "Status { … }", "log": null }"#);
         assert!(matches!(paxos, Err(BackupError::NothingKept)), "{paxos:?}");
         for unknown in [r#"{ "status": "", "log": null }"#, "{}", "no JSON"] {

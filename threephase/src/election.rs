@@ -7,7 +7,7 @@
 use crate::{
     Epoch, Message, Record, Stage, ThreePhase, Timer,
     config::backoff,
-    parts::{ParticipantTransaction, State},
+    participant_state::{ParticipantTransaction, State},
     quorum_termination,
     record::is_read_only,
     termination,

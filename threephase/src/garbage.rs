@@ -1,6 +1,6 @@
 //! Garbage collection, in memory and on disk.
 
-use crate::{Message, Record, ThreePhase, Timer, coordinator::Phase, parts::State};
+use crate::{Message, Record, ThreePhase, Timer, coordinator::Phase, participant_state::State};
 use alloc::{collections::BTreeSet, vec::Vec};
 use bytes::Bytes;
 use consensus_core::{

@@ -186,7 +186,7 @@ mod message;
 mod named_options;
 mod node;
 mod participant;
-mod parts;
+mod participant_state;
 mod quorum_termination;
 mod record;
 mod recovery;

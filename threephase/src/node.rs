@@ -3,7 +3,7 @@
 use crate::{
     Config, Message, Record,
     coordinator::Coordinator,
-    parts::Participant,
+    participant_state::Participant,
     status::{Counters, Status},
 };
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -80,7 +80,7 @@ impl Protocol for ThreePhase {
         *self.now = now;
         match input {
             Input::Start => {
-                self.participant.mark_in_doubt(now);
+                self.participant.reset_vote_times(now);
                 self.coordinator.mark_unconfirmed(now);
                 self.start(effects);
             }

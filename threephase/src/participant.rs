@@ -5,7 +5,7 @@ use crate::{
     config::{backoff, initial_epoch},
     coordinator::reason_of_participants,
     garbage::OldestRecord,
-    parts::{Participant, ParticipantTransaction, RedoEntry, State},
+    participant_state::{Participant, ParticipantTransaction, RedoEntry, State},
     record::{is_read_only, own, read_only},
 };
 use alloc::vec::Vec;

@@ -4,7 +4,7 @@ use crate::{
     Message, Record, ThreePhase,
     coordinator::LiveTransaction,
     garbage::OldestRecord,
-    parts::{ParticipantTransaction, RedoEntry, State},
+    participant_state::{ParticipantTransaction, RedoEntry, State},
     record::is_read_only,
 };
 use alloc::vec::Vec;

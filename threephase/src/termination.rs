@@ -3,7 +3,7 @@
 use crate::{
     Stage,
     election::{Election, Verdict},
-    parts::ParticipantTransaction,
+    participant_state::ParticipantTransaction,
 };
 use consensus_core::{
     NodeId,

@@ -3,7 +3,7 @@
 use crate::{
     Record, TwoPhase,
     coordinator::{Phase, transaction_lower_bound},
-    parts::{Part, Participant, State},
+    participant_state::{Part, Participant, State},
 };
 use alloc::vec::Vec;
 use bytes::Bytes;

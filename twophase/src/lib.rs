@@ -272,7 +272,7 @@ mod named_options;
 mod node;
 mod one_phase;
 mod participant;
-mod parts;
+mod participant_state;
 #[cfg(feature = "postgres")]
 pub mod postgres;
 mod record;

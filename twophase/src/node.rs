@@ -3,7 +3,7 @@
 use crate::{
     Config, Message, Record,
     coordinator::Coordinator,
-    parts::Participant,
+    participant_state::Participant,
     status::{Counters, Status},
 };
 use alloc::collections::{BTreeMap, VecDeque};

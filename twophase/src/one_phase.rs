@@ -7,7 +7,7 @@ use crate::{
     garbage::OldestRecord,
     message::RESTARTED_REASON,
     participant::next_commit_order,
-    parts::{Part, State},
+    participant_state::{Part, State},
     record::own,
 };
 use alloc::vec::Vec;

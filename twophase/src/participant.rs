@@ -4,7 +4,7 @@ use crate::{
     Ballot, Message, Presumption, Record, Timer, TwoPhase,
     garbage::OldestRecord,
     message::BUSY_REASON,
-    parts::{InDoubtState, Part, Participant, RedoEntry, State},
+    participant_state::{InDoubtState, Part, Participant, RedoEntry, State},
     record::{is_read_only, own, read_only},
 };
 use alloc::vec::Vec;

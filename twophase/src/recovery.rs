@@ -5,7 +5,7 @@ use crate::{
     config::backoff,
     coordinator::{LiveTransaction, Phase},
     garbage::OldestRecord,
-    parts::{InDoubtState, Part, Participant, RedoEntry, State},
+    participant_state::{InDoubtState, Part, Participant, RedoEntry, State},
     record::is_read_only,
 };
 use alloc::vec::Vec;

@@ -7,7 +7,7 @@ use crate::{
     coordinator::transaction_lower_bound,
     garbage::OldestRecord,
     participant::next_commit_order,
-    parts::{Part, RedoEntry, State},
+    participant_state::{Part, RedoEntry, State},
     record::is_read_only,
 };
 use alloc::vec::Vec;

@@ -1,7 +1,7 @@
 //! `cargo xtask scenario`: runs scenarios step by step.
 
+mod annotate;
 mod names;
-mod told;
 
 use crate::{
     cluster::root_dir,
@@ -241,7 +241,7 @@ fn print_transcript(scenario: &Scenario, transcript: &Transcript, flags: &Scenar
         crate::output::showln!("ok     {:44} {}", scenario.name, scenario.title());
         return;
     }
-    let annotated = told::annotate(
+    let annotated = annotate::annotate(
         &scenario.script,
         scenario.stage.name,
         &transcript.to_string(),

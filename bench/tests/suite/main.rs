@@ -10,7 +10,7 @@ mod livelock;
 mod log_length;
 mod long_links;
 mod malicious;
-mod moved;
+mod moved_items;
 mod partial;
 mod quiescent_coordinator;
 mod released_api;

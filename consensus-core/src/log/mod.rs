@@ -2,13 +2,13 @@
 //! entries that the log, disk, network and application share, the in-memory [`Tail`], and
 //! the [`Eviction`] that bounds its memory.
 
+mod deferred_drop;
 mod eviction;
 pub(crate) mod growth;
 mod run;
-mod spent;
 mod tail;
 
+pub use deferred_drop::Spent;
 pub use eviction::{Evictable, Eviction, MissingEntry, ReadBack};
 pub use run::{Commands, EntryKind, Place, Run};
-pub use spent::Spent;
 pub use tail::Tail;

@@ -21,7 +21,7 @@ mod catch_up;
 mod clock;
 mod closing;
 mod compat;
-mod distant;
+mod emulated_latency;
 mod event_count;
 mod handle;
 mod health;
@@ -61,7 +61,7 @@ pub use catch_up::Lag;
 pub use closing::close_aside;
 #[allow(deprecated)]
 pub use compat::{start_among, start_resting, start_with};
-pub use distant::{Distances, distant_cluster};
+pub use emulated_latency::{Distances, distant_cluster};
 pub use handle::{Handle, Reply};
 pub use in_process::{Peers, cluster, parts};
 pub use inbox::{Inbox, Stopped};

@@ -4,10 +4,10 @@
 mod apply;
 mod calls;
 mod checkpoint;
-mod consult;
 mod envelope;
 mod in_flight;
 mod limits;
+mod machine_queries;
 mod results;
 mod saving;
 pub mod session;

@@ -3,7 +3,7 @@
 
 use super::{
     DriverBug, Operated, OperatorTasks, Outcome, RunOptions, RunReport, Settings, Watch, Workload,
-    many::check_reports, simulate, simulate_seeds,
+    seed_sweep::check_reports, simulate, simulate_seeds,
 };
 use crate::{Algorithm, GroupId};
 use alloc::boxed::Box;

@@ -97,7 +97,7 @@ fn a_write_that_finds_the_disk_full_is_tried_again() {
         drop(state);
         append_range(&mut opened, &reports, 1..=18);
         assert_eq!(
-            reports.current().full_reports.first(),
+            reports.current().disk_full_reports.first(),
             Some(&true),
             "write {nth}"
         );

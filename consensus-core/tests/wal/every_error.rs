@@ -2,8 +2,8 @@
 //! opening and while writing. Every acknowledged record is there afterwards.
 
 use crate::{
+    damaged_files::small_segments,
     faulty_disk::{FailurePlan, FaultyDisk, Operation},
-    mistaken::small_segments,
     simulated::{crashed_log, dir, formatted_disk, open_with, payload, recovered_count},
     support::{GROUP, IDENTITY, ObservedReports, Reports, contents, record, test_options},
 };
@@ -41,7 +41,7 @@ fn write_records(
             observed.failure.is_some() || observed.durable() >= Lsn(lsn)
         };
         let observed = reports.wait_until("settled or full", |observed| {
-            is_settled(observed) || observed.full_reports.last() == Some(&true)
+            is_settled(observed) || observed.disk_full_reports.last() == Some(&true)
         });
         before_wait(lsn, &observed);
         let observed = reports.wait_until("settled", is_settled);
@@ -185,7 +185,7 @@ fn an_interrupted_call_is_retried_transparently() {
         let mut opened = open_with(&disk, &reports, small_segments()).unwrap();
         let observed = write_records(&mut opened, &reports, |_, _| {});
         assert_eq!(
-            (observed.failure, observed.full_reports),
+            (observed.failure, observed.disk_full_reports),
             (None, vec![]),
             "call {nth}"
         );

@@ -39,10 +39,11 @@ fn st_14_a_record_that_found_no_room_is_written_when_there_is() {
         }
         reports.wait_durable(8);
         // There are as many writes as groups, so the fault may not have occurred.
-        let observed =
-            reports.wait_until("through with the full disk", |t| t.full_reports.len() != 1);
+        let observed = reports.wait_until("through with the full disk", |t| {
+            t.disk_full_reports.len() != 1
+        });
         assert!(
-            observed.full_reports.is_empty() || observed.full_reports == [true, false],
+            observed.disk_full_reports.is_empty() || observed.disk_full_reports == [true, false],
             "{observed:?}"
         );
         assert_eq!(observed.failure, None);
@@ -62,9 +63,9 @@ fn a_full_disk_loses_nothing_and_is_not_fatal() {
     append_and_wait(&mut opened.wal, &reports, 1, &payload(1));
     set_faults(&disk, |faults| faults.full_from_write = Some(1));
     opened.wal.append(record(2, &payload(2)));
-    let observed = reports.wait_until("full", |observed| !observed.full_reports.is_empty());
+    let observed = reports.wait_until("full", |observed| !observed.disk_full_reports.is_empty());
     assert_eq!(
-        (observed.durable(), observed.full_reports),
+        (observed.durable(), observed.disk_full_reports),
         (Lsn(1), vec![true])
     );
     assert_eq!(opened.wal.backlog(), payload(2).len());
@@ -73,9 +74,9 @@ fn a_full_disk_loses_nothing_and_is_not_fatal() {
     assert_eq!(recovered_count(&image).unwrap(), 1);
     set_faults(&disk, |_| {});
     let observed = reports.wait_until("with room again", |observed| {
-        observed.full_reports.len() == 2
+        observed.disk_full_reports.len() == 2
     });
-    assert_eq!(observed.full_reports, [true, false]);
+    assert_eq!(observed.disk_full_reports, [true, false]);
     reports.wait_durable(2);
     assert_eq!(opened.wal.backlog(), 0);
     drop(opened);
@@ -110,7 +111,7 @@ fn a_full_disk_acknowledges_no_record_before_the_no_downgrade_mark() {
     set_faults(&disk, |faults| faults.full_from_write = Some(1));
     opened.wal.forbid_downgrade();
     opened.wal.append(record(2, &payload(2)));
-    let observed = reports.wait_until("full", |observed| !observed.full_reports.is_empty());
+    let observed = reports.wait_until("full", |observed| !observed.disk_full_reports.is_empty());
     assert_eq!((observed.durable(), version()), (Lsn(1), 1));
     set_faults(&disk, |_| {});
     reports.wait_durable(2);
@@ -132,7 +133,7 @@ fn records_that_reclaim_space_can_be_written_on_a_full_disk() {
     let mut opened = open_with(&disk, &reports, options).unwrap();
     set_faults(&disk, |faults| faults.files_cannot_grow = true);
     let mut lsn = 0;
-    while reports.current().full_reports.is_empty() {
+    while reports.current().disk_full_reports.is_empty() {
         lsn += 1;
         append_and_wait(&mut opened.wal, &reports, lsn, &payload(0));
     }
@@ -153,10 +154,10 @@ fn records_that_reclaim_space_can_be_written_on_a_full_disk() {
     );
     set_faults(&disk, |_| {});
     let observed = reports.wait_until("with room again", |observed| {
-        observed.full_reports.len() == 2
+        observed.disk_full_reports.len() == 2
     });
     assert_eq!(
-        (observed.full_reports, observed.failure),
+        (observed.disk_full_reports, observed.failure),
         (vec![true, false], None)
     );
 }
@@ -170,7 +171,7 @@ fn records_that_wait_for_space_are_not_reported_as_damage() {
     append_and_wait(&mut opened.wal, &reports, 1, &payload(1));
     set_faults(&disk, |faults| faults.full_from_write = Some(1));
     opened.wal.append(record(2, &payload(2)));
-    reports.wait_until("full", |observed| !observed.full_reports.is_empty());
+    reports.wait_until("full", |observed| !observed.disk_full_reports.is_empty());
     let read = |last| read_unwritten_group(&disk, dir(), GROUP, Lsn(last));
     let error = read(2).expect_err("the second is not there");
     assert!(matches!(error, OpenError::Full { .. }), "{error}");
@@ -204,7 +205,7 @@ fn a_log_closed_on_a_full_disk_has_no_gap() {
     append_and_wait(&mut opened.wal, &reports, 1, &payload(1));
     set_faults(&disk, |faults| faults.files_cannot_grow = true);
     let mut last = 1;
-    while reports.current().full_reports.is_empty() {
+    while reports.current().disk_full_reports.is_empty() {
         last += 1;
         append_and_wait(&mut opened.wal, &reports, last, &payload(last));
     }
@@ -304,7 +305,10 @@ fn three_nodes_have_room_on_a_small_volume() {
             append_and_wait(&mut opened.wal, &reports, lsn, &[7; 256 << 10]);
         }
         let observed = reports.current();
-        assert_eq!((observed.failure, observed.full_reports), (None, vec![]));
+        assert_eq!(
+            (observed.failure, observed.disk_full_reports),
+            (None, vec![])
+        );
     }
 }
 

@@ -5,8 +5,8 @@
 //! generator of whole files would hardly ever get past the first checksum.
 
 use crate::{
+    damaged_files::{multi_segment_log, small_segments},
     faulty_disk::FaultyDisk,
-    mistaken::{multi_segment_log, small_segments},
     simulated::{crashed_log, dir, payload, segment_path, stopped_log, try_open},
     snapshots,
     support::{Reports, contents},

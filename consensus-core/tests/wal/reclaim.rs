@@ -115,7 +115,7 @@ fn a_full_disk_still_requests_a_reclaim() {
     let mut registers = Registers::new(&disk);
     while registers.reclaim() {}
     set_faults(&disk, |faults| faults.files_cannot_grow = true);
-    while registers.reports.current().full_reports.is_empty() {
+    while registers.reports.current().disk_full_reports.is_empty() {
         registers.put(b"traffic");
     }
     assert!(registers.opened.wal.reclaim(GROUP).is_some());

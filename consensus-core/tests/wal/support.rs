@@ -25,7 +25,7 @@ pub(crate) const IDENTITY: Identity = Identity {
 pub(crate) struct ObservedReports {
     pub(crate) durable: BTreeMap<GroupId, Lsn>,
     pub(crate) failure: Option<DiskFailure>,
-    pub(crate) full_reports: Vec<bool>,
+    pub(crate) disk_full_reports: Vec<bool>,
     pub(crate) undeleted_files: Vec<String>,
 }
 
@@ -85,7 +85,7 @@ impl Completion for Reports {
     }
 
     fn full(&self, full: bool) {
-        self.record(|observed| observed.full_reports.push(full));
+        self.record(|observed| observed.disk_full_reports.push(full));
     }
 
     fn undeleted(&self, file: &str, _: &str) {

@@ -1,7 +1,5 @@
 //! The tests of Multi-Paxos, in one binary because their shared code dominates compile time.
 
-mod agreed;
-mod behind;
 mod cancelled;
 mod checkpoints;
 mod cluster;
@@ -9,8 +7,10 @@ mod connectivity;
 mod contract;
 mod cost;
 mod heartbeats;
+mod lagging_voter;
 mod limits;
 mod machines;
+mod mismatched_settings;
 mod model;
 mod paper;
 mod quiescence;

@@ -38,7 +38,7 @@ pub(crate) mod hello;
 pub(crate) mod host_address;
 pub(crate) mod host_peers;
 
-mod last_room;
+mod free_space_cache;
 pub(crate) mod lineage;
 pub(crate) mod link;
 pub(crate) mod open_calls;

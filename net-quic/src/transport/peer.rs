@@ -16,10 +16,10 @@
 use crate::transport::address_book::PeerLocation;
 use crate::transport::admission::{DiskPolicy, Gate};
 use crate::transport::config::Limits;
+use crate::transport::free_space_cache::CachedSpaceReport;
 use crate::transport::handshake::EstablishedConnection;
 use crate::transport::hello::Hello;
 use crate::transport::host_address::HostAddress;
-use crate::transport::last_room::CachedSpaceReport;
 use crate::transport::send_queue::{SendQueue, UnfinishedBatch};
 use consensus_core::{
     Boot, Class, DiskId, NodeId,

@@ -3,7 +3,7 @@
 
 mod contract;
 mod cost;
-mod divided;
+mod e3pc_rules;
 mod limits;
 mod model;
 mod paper;

@@ -128,7 +128,7 @@ mod planted {
             | PlantedBug::ReportsBeforeElected => (20, Mode::Quorum),
             // They need failures one after the other, each in the right moment: 1,500 seeds did not
             // hit them. `tests/suite/model.rs` finds the first in every order of steps,
-            // `tests/suite/divided.rs` shows the consequence of the second, and
+            // `tests/suite/e3pc_rules.rs` shows the consequence of the second, and
             // `tests/suite/scenarios.rs` shows both.
             PlantedBug::RecoveredDecides => (0, Mode::Classic),
             PlantedBug::IgnoresAttempts => (0, Mode::Quorum),

@@ -62,7 +62,7 @@ macro_rules! payments {
         #[cfg(all(feature = "mysql", feature = "postgres"))]
         #[tokio::test(flavor = "multi_thread")]
         async fn $test() {
-            match servers::programs().is_some() && postgres_servers::programs().is_some() {
+            match servers::programs().is_some() && postgres_servers::program_dir().is_some() {
                 true => transfers::$test().await,
                 false => skip(stringify!($test), "there is no MariaDB or no PostgreSQL server here"),
             }
@@ -80,7 +80,7 @@ payments! {
     a_payment_commits_over_tls,
     another_amount_under_the_same_name_is_rejected,
     a_payment_survives_kill_9_at_every_step,
-    payments_are_conserved_when_each_tenth_kills_somebody,
+    payments_are_conserved_with_a_kill_in_every_tenth_payment,
 }
 
 tests! {

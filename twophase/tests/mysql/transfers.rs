@@ -31,6 +31,6 @@ pub(crate) async fn a_payment_survives_kill_9_at_every_step() {
         .await;
 }
 
-pub(crate) async fn payments_are_conserved_when_each_tenth_kills_somebody() {
+pub(crate) async fn payments_are_conserved_with_a_kill_in_every_tenth_payment() {
     start_bank().await.assert_conserves_payments().await;
 }

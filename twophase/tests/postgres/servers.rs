@@ -17,7 +17,7 @@ use std::{
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 /// The directory of the server's programs, wherever this system has it.
-pub(crate) fn programs() -> Option<PathBuf> {
+pub(crate) fn program_dir() -> Option<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten();
     let mut versions: Vec<_> = versions.flatten().map(|entry| entry.path()).collect();
     versions.sort();
@@ -42,7 +42,7 @@ pub(crate) struct Server {
 }
 
 fn program_path(name: &str) -> PathBuf {
-    programs().expect("looked for before").join(name)
+    program_dir().expect("looked for before").join(name)
 }
 
 fn address(directory: &Path) -> String {

@@ -33,7 +33,7 @@ pub(crate) async fn payments_survive_the_loss_of_a_replicated_coordinator() {
     bank.survives_the_loss_of_its_coordinator().await;
 }
 
-pub(crate) async fn payments_are_conserved_when_each_tenth_kills_somebody() {
+pub(crate) async fn payments_are_conserved_with_a_kill_in_every_tenth_payment() {
     start_bank().await.assert_conserves_payments().await;
 }
 

@@ -1,10 +1,9 @@
 //! `cluster` command lines as a library call, for `study`.
 
 use super::{
-    clusters_dir, environment_of, execute_job,
+    clusters_dir, directories, environment_of, execute_job,
     hosts::{Hosts, Spec},
     measure::Job,
-    out,
     plan::{self, Plan},
     prediction,
 };
@@ -89,7 +88,7 @@ impl Batch {
     /// # Errors
     /// A refusal that names the remedy.
     pub(crate) fn check_disk(hosts: &[Spec]) -> anyhow::Result<()> {
-        out::check_storage(&clusters_dir(), hosts.is_empty())
+        directories::check_storage(&clusters_dir(), hosts.is_empty())
     }
 
     /// The number of runs.

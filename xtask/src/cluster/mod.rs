@@ -5,6 +5,7 @@ mod batch;
 mod child;
 mod contention;
 mod costs;
+mod directories;
 mod directory;
 mod fault;
 mod figures;
@@ -20,7 +21,6 @@ mod measure;
 mod neighbours;
 mod node_file;
 mod nodes;
-mod out;
 mod plan;
 mod prediction;
 mod program;
@@ -49,11 +49,11 @@ use bench::{
         model::{Environment, Report, Run},
     },
 };
-pub(crate) use load::remote::command as generate_load;
-pub(crate) use out::{
+pub(crate) use directories::{
     clusters_dir, command_line, command_line_with_seed as seeded_command, create_dir, root_dir,
     source_tree_in_use, target_dir,
 };
+pub(crate) use load::remote::command as generate_load;
 
 pub(crate) use hosts::{Hosts, OpenShells, Spec as HostSpec, read as read_hosts};
 use lower_bound::SyncProbe;
@@ -89,7 +89,7 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
     // Nodes on other machines keep their logs there.
     let keeps_logs = host_specs.is_empty() && flags.durability == Durability::Fsync;
     let signals = interrupt::Handler::install()?;
-    out::check_storage(&clusters_dir(), keeps_logs)?;
+    directories::check_storage(&clusters_dir(), keeps_logs)?;
     let directory = match &flags.out {
         Some(requested) => ReportDir::from_flag(requested)?,
         None => ReportDir::new()?,
@@ -166,9 +166,9 @@ pub(crate) struct ReportDir {
 impl ReportDir {
     /// Creates a directory named after the current time.
     pub(crate) fn new() -> anyhow::Result<Self> {
-        let directory = clusters_dir().join(out::utc_now());
-        let created =
-            out::create_unique_dir(&directory).with_context(|| create_error_message(&directory));
+        let directory = clusters_dir().join(directories::utc_now());
+        let created = directories::create_unique_dir(&directory)
+            .with_context(|| create_error_message(&directory));
         Ok(Self {
             path: created.map_err(refused)?,
             is_new: true,
@@ -180,7 +180,7 @@ impl ReportDir {
     /// # Errors
     /// A refusal when it cannot be made.
     pub(crate) fn from_flag(requested: &Path) -> anyhow::Result<Self> {
-        let path = out::validate_out_dir(requested)?.to_owned();
+        let path = directories::validate_out_dir(requested)?.to_owned();
         let is_new = !path.exists();
         std::fs::create_dir_all(&path)
             .with_context(|| create_error_message(&path))
@@ -241,7 +241,11 @@ async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::R
     // Capture this first: the source tree may change during the runs.
     let environment = environment_of(plans, hosts);
     let build_report = |runs, searches| {
-        let mut report = Report::new(out::command_line_with_seed(seed), environment.clone(), runs);
+        let mut report = Report::new(
+            directories::command_line_with_seed(seed),
+            environment.clone(),
+            runs,
+        );
         report.searches = searches;
         report
     };
@@ -348,7 +352,7 @@ pub(crate) fn machine_warnings() -> Vec<String> {
 pub(crate) fn environment(busy_processes: u32) -> Environment {
     let mut environment = Environment::here(&root_dir(), busy_processes);
     let is_built_from = |source| program::is_cargo_checkout(source) || program::is_current();
-    let is_commit_known = out::source_root().is_some_and(is_built_from);
+    let is_commit_known = directories::source_root().is_some_and(is_built_from);
     if !is_commit_known {
         environment.git = UNKNOWN.to_owned();
     }

@@ -1,11 +1,11 @@
 //! Variants: an algorithm with protocol options, such as `raft:reads=lease+pre_vote=off`.
 
 mod clients;
-mod known;
+mod named_options;
 
 pub(crate) use clients::{backs_off, node_options};
 pub(crate) use consensus_node::node::uses_lease;
-pub(crate) use known::apply;
+pub(crate) use named_options::apply;
 
 use crate::{algorithms, exit_status::refusal};
 use std::{collections::BTreeMap, fmt};
@@ -107,9 +107,9 @@ fn parse_variant(
         }
     }
     let client_options = clients::split_off(algorithm, &mut options, defaults)?;
-    known::check(algorithm, &options)?;
+    named_options::check(algorithm, &options)?;
     if defaults == Defaults::Drop {
-        options.retain(|option, value| !known::is_default(algorithm, option, value));
+        options.retain(|option, value| !named_options::is_default(algorithm, option, value));
     }
     options.extend(client_options);
     Ok(Variant { algorithm, options })

@@ -2,11 +2,10 @@
 //! monitoring, settings that change, preferred leaders, shards, upgrade, nodes and transactions of a service.
 #![allow(clippy::unwrap_used)]
 
-mod added;
+mod added_nodes;
 mod algorithms;
 mod backup;
 mod certificates;
-mod changed;
 mod checksum;
 mod cluster;
 mod groups;
@@ -22,6 +21,7 @@ mod node_files;
 mod old_copy;
 mod options;
 mod other_application;
+mod permanent_settings;
 mod program;
 mod readmitted;
 mod recover;

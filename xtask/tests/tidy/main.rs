@@ -2,8 +2,8 @@
 //! crates, reasons for early messages, no unfinished work, named features, and valid links and test names in the docs.
 
 mod alerts;
-mod arrows;
-mod early;
+mod dependencies;
+mod early_messages;
 mod features;
 mod pages;
 mod scenarios;

@@ -13,11 +13,11 @@
 //! timestamps are concurrent. An operation with an unknown outcome (see [`Entry::outcome`]) may
 //! take effect at any time after its invocation, or never.
 
+#[cfg(test)]
+mod differential_tests;
 mod search;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod twins;
 mod witness;
 mod zones;
 

@@ -3,14 +3,14 @@
 //! Every node has the same session table, because only the log changes it. That includes expiry: a
 //! table that used a clock would diverge between nodes.
 
-mod kept;
+mod cached_results;
 mod table;
 
 use crate::{ClientId, DecodeError, Decoder, Field, Index, Sequence, wire};
 use alloc::{collections::BTreeSet, vec::Vec};
 use bytes::Bytes;
+use cached_results::ResultCache;
 use core::ops::Range;
-use kept::ResultCache;
 use table::Table;
 
 /// The outcome of a command.

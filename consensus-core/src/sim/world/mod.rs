@@ -9,7 +9,7 @@ mod any;
 mod disks;
 mod environment;
 mod host;
-mod mail;
+mod message_delivery;
 mod nodes;
 mod read_back;
 mod replacement;

@@ -2,7 +2,7 @@
 
 use super::{
     FileSystem,
-    kept::copy_records,
+    collector::copy_records,
     layout::{Flaw, Frame, GroupHeader, align_to_sector, segment_name},
 };
 use crate::{

@@ -100,12 +100,12 @@
 //! disk is not an error: the partial write group is rolled back, the reserve is used for the
 //! records that reclaim space, and the write is retried until there is space.
 
+mod collector;
 mod error;
 mod executor;
 mod inbox;
 mod index;
 mod inspect;
-mod kept;
 mod layout;
 mod ledger;
 mod open;
@@ -130,10 +130,10 @@ pub use recover::TornTail;
 
 use super::{Append, Completion, Disk, GroupRecords, LogUsage, RecordReader, files::Files};
 use crate::{ClusterId, GroupId, Lsn, NodeId, platform, wire::Splices};
+use collector::Selection;
 use executor::Executor;
 use inbox::{Command, Inbox};
 use index::Reader;
-use kept::Selection;
 use layout::FILE_BYTES_MAX;
 use std::{
     boxed::Box, collections::BTreeMap, fmt, path::Path, sync::Arc, time::Duration, vec::Vec,

@@ -2,11 +2,11 @@
 
 use super::{
     Identity, Options, Wal,
+    collector::Selection,
     error::{FormatError, OpenError, io_error},
     executor::Executor,
     inbox::Inbox,
     index::Reader,
-    kept::Selection,
     layout::{
         FILE_BYTES_MAX, IDENTITY_FILE, IDENTITY_TEMP_FILE, LOCK_FILE, RESERVE_FILE,
         SEGMENT_TEMP_FILE, SegmentHeader, StoredIdentity, VERSION, segment_name,

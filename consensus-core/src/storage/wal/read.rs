@@ -2,7 +2,7 @@
 
 use super::{
     Damage, FileSystem, OpenError,
-    kept::Selection,
+    collector::Selection,
     recover::{list_files, read_identity, recover_damaged, recover_selected},
 };
 use crate::{

@@ -3,8 +3,8 @@
 
 use super::{
     Identity,
+    collector::{RecordCollector, Selection},
     error::{Damage, OpenError, io_error},
-    kept::{RecordCollector, Selection},
     layout::{
         FILE_BYTES_MAX, Flaw, Frame, IDENTITY_FILE, NO_DOWNGRADE_VERSION, SegmentHeader,
         StoredIdentity, VERSION, segment_name, segment_number,

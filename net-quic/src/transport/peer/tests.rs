@@ -76,7 +76,7 @@ fn of_two_admitted_disks_the_connected_one_stays() {
 }
 
 #[test]
-fn the_limit_other_disk_forgets_earlier_disks_but_admits_no_blank_voter() {
+fn accepting_any_disk_forgets_earlier_disks_but_admits_no_blank_voter() {
     let (initial, blank) = (Standing::Initial, Standing::Joining);
     assert_eq!(
         may_connect(roster(false), AcceptedDisks::Any, initial, initial),

@@ -3,7 +3,7 @@
 
 use super::{SnapshotTransfers, limit::response_timeout};
 use crate::transport::bulk::{self, BulkError, TransferMessage};
-use crate::transport::last_room::{CachedSpaceReport, SpaceResponse};
+use crate::transport::free_space_cache::{CachedSpaceReport, SpaceResponse};
 use crate::transport::peer::Peer;
 use consensus_core::{GroupId, NodeId, sorted::SortedMap};
 use futures_util::future::join_all;

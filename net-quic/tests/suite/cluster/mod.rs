@@ -1,10 +1,10 @@
 //! Helpers for small clusters of real endpoints on loopback, with a real CA.
 #![allow(unreachable_pub)]
 
-mod everything;
+mod growing_state;
 pub mod raw;
 
-pub use everything::CommandHistory;
+pub use growing_state::CommandHistory;
 
 use bytes::Bytes;
 use consensus_core::{

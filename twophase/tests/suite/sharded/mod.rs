@@ -1,14 +1,14 @@
 //! Transactions over replicated shards: every shard is a Raft group that hosts a node of two-phase commit.
 
-mod alone;
 mod cluster;
 mod cuts;
 mod example;
+mod interleavings;
 mod large_state;
 mod machine;
-mod meetings;
 mod operator;
 mod quiescence;
+mod single_machine;
 mod slow_link;
 mod snapshot_membership;
 mod survivor;

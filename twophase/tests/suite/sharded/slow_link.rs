@@ -1,8 +1,8 @@
 //! A machine that is far behind, at the end of a slow link.
 
 use super::{
-    alone::one_shard,
     machine::{Machine, Message},
+    single_machine::one_shard,
 };
 use bytes::Bytes;
 use consensus_core::{

@@ -1,7 +1,7 @@
 //! The cluster of a scenario, and the dispatch of its steps.
 
 mod expect;
-mod mail;
+mod message_steps;
 mod process;
 mod time;
 

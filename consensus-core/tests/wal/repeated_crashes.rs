@@ -2,10 +2,10 @@
 //! rewritten.
 
 use crate::{
+    damaged_files::{expect_damage, multi_segment_log, small_segments},
     exhaustive::check_every_crash,
     faults::set_faults,
     faulty_disk::FaultyDisk,
-    mistaken::{expect_damage, multi_segment_log, small_segments},
     simulated::{
         append_range, dir, formatted_disk, group_offsets, open, open_with, payload,
         recovered_count, segment_path, try_open,

@@ -148,7 +148,7 @@ impl ParticipantTransaction {
 
 impl Participant {
     /// Marks the recovered in-doubt transactions as in doubt since `now`, the startup time.
-    pub(crate) fn mark_in_doubt(&mut self, now: Time) {
+    pub(crate) fn reset_vote_times(&mut self, now: Time) {
         for part in self.transactions.values_mut() {
             *part.voted_at = now;
         }

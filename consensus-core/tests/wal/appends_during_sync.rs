@@ -111,14 +111,14 @@ fn a_busy_log_notices_that_its_disk_has_room_again() {
     drop(wal);
     let observed = appender
         .0
-        .wait_until("full", |observed| !observed.full_reports.is_empty());
+        .wait_until("full", |observed| !observed.disk_full_reports.is_empty());
     set_faults(&disk, |_| {});
     // These syncs take far longer than the log's retry interval.
     let last = Lsn(observed.durable().0 + 200_000);
     let observed = appender.0.wait_until("done", |observed| {
-        observed.full_reports.len() == 2 || observed.durable() >= last
+        observed.disk_full_reports.len() == 2 || observed.durable() >= last
     });
     let wal = appender.1.lock().unwrap().take();
     drop(wal);
-    assert_eq!(observed.full_reports, [true, false]);
+    assert_eq!(observed.disk_full_reports, [true, false]);
 }
