@@ -13,13 +13,14 @@ use super::{
     damage, embedded, violation,
 };
 use consensus_core::{
-    Contract, GroupId, NodeId, Violation,
+    Algorithm as _, Contract, GroupId, NodeId, Violation,
     fault::{BadCertificate, Fault, FaultKind, Part, Target},
     platform,
     runtime::Management,
 };
 use consensus_node::node::{Rejoin, config::Config};
 use consensus_node::operate::add_member;
+use multipaxos::MultiPaxos;
 use net_quic::{
     Client, ClusterCa, HostAddress, Role, member,
     membership::{Change, ChangeOptions},
@@ -248,6 +249,11 @@ impl<'a> Operator<'a> {
         let second_node = cluster.pick(&cluster.members());
         if second_node != node && cluster.members().len() >= 5 && cluster.one_in(2) {
             self.wipe(second_node).await?;
+            // As the runbook says: a Multi-Paxos leader may wait for a report from every member.
+            if cluster.launcher.name() == MultiPaxos::NAME {
+                self.change_membership("remove", Change::Remove(node))
+                    .await?;
+            }
             self.repair(second_node).await?;
             cluster.record_situation("two lost disks");
         }
