@@ -186,7 +186,7 @@ fn a_state_that_has_applied_another_log_cannot_bootstrap_a_cluster() {
     let result = recovery::bootstrap_with::<Raft, _>(used_state, &dir, &free_addresses(1));
     let reason = result.unwrap_err().to_string();
     assert!(
-        reason.contains("entry 7") && reason.contains("`restore`"),
+        reason.contains("entry 7") && reason.contains("`create_cluster`"),
         "{reason}"
     );
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
