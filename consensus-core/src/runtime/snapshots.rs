@@ -39,10 +39,10 @@ pub trait SnapshotKeeper: Send + Sync + 'static {
     fn rests_on(&self, id: SnapshotId);
 
     /// Deletes whatever is no longer needed, because the disk lacks room for the next snapshot. The
-    /// log durably refers to `current_snapshot`.
+    /// log durably refers to `current_snapshot`, and is `committed` up to that index.
     #[doc(hidden)]
-    fn free_space(&self, current_snapshot: Option<SnapshotId>) {
-        let _ = current_snapshot;
+    fn free_space(&self, current_snapshot: Option<SnapshotId>, committed: crate::Index) {
+        let _ = (current_snapshot, committed);
     }
 }
 

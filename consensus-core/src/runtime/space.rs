@@ -17,7 +17,7 @@ pub(super) use budget::SpaceBudget;
 
 use super::{pump::Pump, transport::Transport};
 use crate::{
-    Algorithm, Input, Time, contract::replicated_log::SnapshotId, platform::NodeBug,
+    Algorithm, Index, Input, Time, contract::replicated_log::SnapshotId, platform::NodeBug,
     service::Compaction, storage::LogUsage,
 };
 use budget::{AMPLE_HEADROOM_BYTES, Balance, Claim};
@@ -203,7 +203,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if (is_retry || is_newly_filled)
             && let Some(snapshot_store) = &self.snapshot_store
         {
-            snapshot_store.free_space(self.protocol.snapshot());
+            let committed = self.protocol.view().map_or(Index::ZERO, |log| log.commit);
+            snapshot_store.free_space(self.protocol.snapshot(), committed);
         }
         let is_due = match compaction {
             None
@@ -215,7 +216,12 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 state_bytes,
                 growth_bytes,
                 ..
-            }) => is_retry || guard.is_snapshot_due(state_bytes + growth_bytes, log_usage, balance),
+            }) => {
+                (is_retry || guard.is_snapshot_due(state_bytes + growth_bytes, log_usage, balance))
+                // Without a newer commit, the snapshot would only duplicate a received one, and
+                // take the room of the next.
+                && self.protocol.view().is_none_or(|log| log.commit > log.base)
+            }
             Some(Compaction::Checkpoint {
                 state_bytes,
                 obsolete_bytes,

@@ -243,9 +243,24 @@ fn a_second_snapshot_at_the_current_index_is_deleted() {
     };
     let [_, current, unrecorded] = [manifest(5), received, manifest(9)]
         .map(|manifest| store.keep(&manifest, chunks(5).into_iter()).unwrap());
-    store.retire_orphans(Some(current.id)).unwrap();
+    store.retire_orphans(Some(current.id), Index(9)).unwrap();
     assert_eq!(store.manifests(), [current, unrecorded]);
     assert_eq!(disk.paths().len(), 2);
+}
+
+#[test]
+fn a_received_snapshot_is_deleted_once_the_log_has_overtaken_it() {
+    let disk = FaultyDisk::default();
+    let [current, received] = [5, 9].map(|index| store_snapshot(&disk, index));
+    let store = open_store(&disk);
+    assert!(
+        store.receive(&received).unwrap().is_none(),
+        "the file is already there"
+    );
+    store.retire_orphans(Some(current.id), Index(8)).unwrap();
+    assert_eq!(store.manifests().len(), 2);
+    store.retire_orphans(Some(current.id), Index(9)).unwrap();
+    assert_eq!(store.manifests(), [current]);
 }
 
 /// A full ZFS cannot delete files, and a file on a network share may be in use.

@@ -97,6 +97,17 @@ pub struct Retained {
     _retainers: Arc<()>,
 }
 
+/// How this process came by a snapshot, which determines whether the log may still adopt it. If it
+/// did so in several ways, the highest counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Origin {
+    /// Found on opening. The log never adopts it.
+    Inherited,
+    /// The log adopts it only if it has not committed that far by itself.
+    Received,
+    Taken,
+}
+
 #[derive(Clone)]
 struct StoredSnapshot {
     path: PathBuf,
@@ -106,8 +117,7 @@ struct StoredSnapshot {
     manifest: Result<Manifest, SnapshotError>,
     /// False while only the header and the trailer have been read.
     is_verified: bool,
-    /// The file was found on opening, and has not been stored or received again since.
-    is_inherited: bool,
+    origin: Origin,
     /// The file's size when it was last seen intact.
     size: Option<u64>,
     /// Held by every reader of the file.
@@ -178,9 +188,6 @@ impl SnapshotStore {
                 _ => {}
             }
         }
-        for stored in store.lock().values_mut() {
-            stored.is_inherited = true;
-        }
         // Make both the directory's entries and the directory itself durable.
         store.files().sync_dir(dir).map_err(io_error("sync", dir))?;
         let sync_result = store.files().sync_parent(dir, existed);
@@ -204,6 +211,7 @@ impl SnapshotStore {
         path: PathBuf,
         manifest_result: Result<Manifest, SnapshotError>,
         is_verified: bool,
+        origin: Origin,
     ) {
         let readers = Arc::default();
         let size = manifest_result.as_ref().ok().map(|manifest| manifest.size);
@@ -212,7 +220,7 @@ impl SnapshotStore {
             index,
             manifest: manifest_result,
             is_verified,
-            is_inherited: false,
+            origin,
             size,
             readers,
         };
@@ -251,7 +259,13 @@ impl SnapshotStore {
             .filter(|m| m.id == id);
         let is_verified = trailer.is_none();
         let manifest_result = trailer.map_or_else(|| self.verify(&path, id), Ok);
-        self.register((index, id), path, manifest_result, is_verified);
+        self.register(
+            (index, id),
+            path,
+            manifest_result,
+            is_verified,
+            Origin::Inherited,
+        );
     }
 
     fn is_unverified(&self, id: SnapshotId) -> bool {
@@ -261,13 +275,13 @@ impl SnapshotStore {
     }
 
     /// The manifest of a snapshot, if it is stored and intact. The log may refer to it from now on.
-    fn claim_intact(&self, id: SnapshotId) -> Option<Manifest> {
+    fn claim_intact(&self, id: SnapshotId, origin: Origin) -> Option<Manifest> {
         if self.is_unverified(id) {
             self.verify_again(id).ok()?;
         }
         let mut snapshots = self.lock();
         let stored = snapshots.get_mut(&id)?;
-        stored.is_inherited = false;
+        stored.origin = stored.origin.max(origin);
         stored.manifest.clone().ok()
     }
 
@@ -367,7 +381,7 @@ impl SnapshotStore {
         chunks: impl Iterator<Item = Bytes>,
         should_continue: impl Fn() -> bool,
     ) -> Result<Manifest, SnapshotError> {
-        if let Some(stored) = self.claim_intact(manifest.id) {
+        if let Some(stored) = self.claim_intact(manifest.id, Origin::Taken) {
             return Ok(stored);
         }
         let snapshots = self.lock();
@@ -408,14 +422,20 @@ impl SnapshotStore {
                     size,
                     ..manifest.clone()
                 };
-                self.publish(&path, &manifest).map(|()| manifest)
+                self.publish(&path, &manifest, Origin::Taken)
+                    .map(|()| manifest)
             });
         guard.is_complete = result.is_ok();
         result
     }
 
     /// Renames a complete, synced file to its final name and syncs the directory.
-    fn publish(&self, from: &Path, manifest: &Manifest) -> Result<(), SnapshotError> {
+    fn publish(
+        &self,
+        from: &Path,
+        manifest: &Manifest,
+        origin: Origin,
+    ) -> Result<(), SnapshotError> {
         let path = self.dir.join(file_name(manifest, COMPLETE_EXTENSION));
         self.failed_deletions.cancel(&path);
         self.files()
@@ -425,7 +445,7 @@ impl SnapshotStore {
             .sync_dir(&self.dir)
             .map_err(io_error("sync", &self.dir))?;
         let position = (manifest.index, manifest.id);
-        self.register(position, path, Ok(manifest.clone()), true);
+        self.register(position, path, Ok(manifest.clone()), true, origin);
         Ok(())
     }
 
@@ -435,7 +455,7 @@ impl SnapshotStore {
     /// # Errors
     /// On an I/O error.
     pub fn receive(&self, manifest: &Manifest) -> Result<Option<Incoming>, SnapshotError> {
-        if self.claim_intact(manifest.id).is_some() {
+        if self.claim_intact(manifest.id, Origin::Received).is_some() {
             return Ok(None);
         }
         let path = self.temp_path(manifest, INCOMING_EXTENSION);
@@ -466,7 +486,7 @@ impl SnapshotStore {
                     verified_manifest.size,
                 ) == (manifest.index, manifest.epoch, manifest.size)
                 {
-                    self.publish(&path, &verified_manifest)
+                    self.publish(&path, &verified_manifest, Origin::Received)
                 } else {
                     Err(SnapshotError::Damaged {
                         file: path.clone(),
@@ -582,11 +602,16 @@ impl SnapshotStore {
     /// are newer than `current`, which the log durably refers to, so only the next snapshot would
     /// retire them, and they may occupy its space. The same holds for a second snapshot at the
     /// index of `current`: a node may both take and receive one there, and the log keeps the first.
+    /// It also holds for a received snapshot that the log, `committed` that far, no longer needs.
     ///
     /// # Errors
     /// If a deletion fails. It is retried before the next snapshot is written.
     #[doc(hidden)]
-    pub fn retire_orphans(&self, current: Option<SnapshotId>) -> Result<(), SnapshotError> {
+    pub fn retire_orphans(
+        &self,
+        current: Option<SnapshotId>,
+        committed: Index,
+    ) -> Result<(), SnapshotError> {
         // The lock is held throughout, so that no writer reuses a name before its file is deleted.
         let mut snapshots = self.lock();
         let current_index = match current.map(|id| snapshots.get(&id)) {
@@ -601,7 +626,12 @@ impl SnapshotStore {
         snapshots.retain(|id, stored| {
             let is_duplicate = stored.index == current_index
                 && current.is_some_and(|current| current != *id && kind(current) == kind(*id));
-            let is_unrecorded = stored.is_inherited && stored.index > current_index;
+            let is_unrecorded = stored.index > current_index
+                && match stored.origin {
+                    Origin::Inherited => true,
+                    Origin::Received => stored.index <= committed,
+                    Origin::Taken => false,
+                };
             let is_orphan = (is_duplicate || is_unrecorded)
                 && Arc::strong_count(&stored.readers) == 1
                 && stored.manifest.is_ok();

@@ -3,7 +3,7 @@
 use super::{SnapshotTransfers, blocking};
 use crate::transport::bulk::{self, BulkError};
 use consensus_core::{
-    Epoch, NodeId,
+    Epoch, Index, NodeId,
     contract::replicated_log::{Manifest, SnapshotId},
     runtime::SnapshotKeeper,
     service::{Chunks, SnapshotReport},
@@ -252,11 +252,13 @@ impl SnapshotKeeper for SnapshotKeeperAdapter {
         chunks.map(Chunks::new).map_err(|error| error.to_string())
     }
 
-    fn free_space(&self, current: Option<SnapshotId>) {
+    fn free_space(&self, current: Option<SnapshotId>, committed: Index) {
         let transfers = Arc::clone(&self.0);
         if let Some(shared) = transfers.shared.upgrade() {
             shared.spawn_blocking(move || {
-                if let Some(Err(error)) = transfers.write(|store| store.retire_orphans(current)) {
+                if let Some(Err(error)) =
+                    transfers.write(|store| store.retire_orphans(current, committed))
+                {
                     tracing::warn!("cannot delete an unused snapshot yet: {error}");
                 }
             });
