@@ -119,7 +119,7 @@ fn suspended(reading: Reading) -> Duration {
 /// The total time for which this machine has slept since the first call. On macOS,
 /// `CLOCK_MONOTONIC` runs during sleep, and the standard library's `Instant` does not.
 #[cfg(target_vendor = "apple")]
-fn read_suspended_time(_: Reading) -> Duration {
+fn suspended(_: Reading) -> Duration {
     use rustix::time::{ClockId, clock_gettime};
     use sleep_meter::{Sample, SleepMeter};
     use std::sync::{LazyLock, Mutex, PoisonError};
@@ -139,7 +139,7 @@ fn read_suspended_time(_: Reading) -> Duration {
 
 /// The suspended time is not available on this platform.
 #[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
-const fn read_suspended_time(_: Reading) -> Duration {
+const fn suspended(_: Reading) -> Duration {
     Duration::ZERO
 }
 
