@@ -190,7 +190,14 @@ where
         ))
     }
 
+    fn failure(&self) -> Option<&str> {
+        self.bank.restore_failure()
+    }
+
     fn call(&mut self, _now: Time, call: Call, out: &mut Outbox<P>) {
+        if self.bank.restore_failure().is_some() {
+            return out.answer(call.id, Answer::Refused(Refusal::ShuttingDown));
+        }
         if call.sequence == Sequence(0) {
             // Transactions have their own IDs, so there is no session to open.
             let session_response = Bytes::from_static(REMEMBERS_NO_CALLS);
@@ -225,6 +232,9 @@ where
     }
 
     fn event(&mut self, _now: Time, event: Event, out: &mut Outbox<P>) {
+        if self.bank.restore_failure().is_some() {
+            return;
+        }
         match event {
             Event::Started { token, transaction } => {
                 // The client may have abandoned the call before its transaction had an ID.

@@ -52,6 +52,12 @@ pub trait Resource: Send {
         let _ = state;
     }
 
+    /// Why [`restore`](Self::restore) failed, with the remedy. The node then stops. Polled after
+    /// every event. A wrapper must forward this. Default: `None`.
+    fn restore_failure(&self) -> Option<&str> {
+        None
+    }
+
     /// Whether a program built with release 0.1.0 would lose transactions that this resource has
     /// prepared. If so, that release will not open the node's data directory. A wrapper must
     /// forward this. Default: `false`.
@@ -234,7 +240,7 @@ impl<R: Resource> ExternalService<R> {
 
     /// Passes the resource's requests to the protocol.
     fn poll_resource<P: Protocol<Request = Request>>(&mut self, out: &mut Outbox<P>) {
-        if !self.resource.is_waiting() {
+        if !self.resource.is_waiting() || self.resource.restore_failure().is_some() {
             return;
         }
         self.resource.take(&mut self.resource_requests);
@@ -295,7 +301,14 @@ where
         self.resource.forbids_downgrade()
     }
 
+    fn failure(&self) -> Option<&str> {
+        self.resource.restore_failure()
+    }
+
     fn call(&mut self, _now: Time, call: Call, out: &mut Outbox<P>) {
+        if self.resource.restore_failure().is_some() {
+            return out.answer(call.id, Answer::Refused(Refusal::ShuttingDown));
+        }
         if call.sequence == Sequence(0) {
             // Transactions have their own IDs, so there is no session to open.
             let session_response = Bytes::from_static(REMEMBERS_NO_CALLS);
@@ -308,6 +321,9 @@ where
     }
 
     fn event(&mut self, _now: Time, event: Event, out: &mut Outbox<P>) {
+        if self.resource.restore_failure().is_some() {
+            return;
+        }
         match event {
             Event::Prepare { .. }
             | Event::Recovered { .. }
@@ -380,7 +396,8 @@ where
     }
 
     fn next_wake(&self) -> Option<Time> {
-        self.resource.is_waiting().then_some(Time::ZERO)
+        (self.resource.is_waiting() && self.resource.restore_failure().is_none())
+            .then_some(Time::ZERO)
     }
 
     fn wake(&mut self, _now: Time, out: &mut Outbox<P>) {

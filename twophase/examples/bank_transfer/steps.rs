@@ -121,6 +121,10 @@ impl<R: Resource> Resource for KillAtStep<R> {
         self.inner.restore(state);
     }
 
+    fn restore_failure(&self) -> Option<&str> {
+        self.inner.restore_failure()
+    }
+
     fn forbids_downgrade(&self) -> bool {
         self.inner.forbids_downgrade()
     }
@@ -150,6 +154,10 @@ where
 
     fn forbids_downgrade(&self) -> bool {
         self.inner.forbids_downgrade()
+    }
+
+    fn failure(&self) -> Option<&str> {
+        self.inner.failure()
     }
 
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<P>) {

@@ -9,7 +9,7 @@
 use super::{Discrepancy, Names};
 use bytes::Bytes;
 use consensus_core::{
-    NodeId, codec,
+    DecodeError, NodeId, codec,
     contract::atomic_commit::{Outcome, Transaction},
     wire::Wire as _,
 };
@@ -350,33 +350,42 @@ impl Commits {
     /// Restores the state that an earlier run saved; the first release saved nothing. Returns the
     /// transactions that must abort but are committed in the database, each with whether it was
     /// unknown to the log.
-    pub(super) fn restore(&mut self, state: Bytes) -> Vec<(Transaction, bool)> {
-        let mut saved = Saved::decode(state);
-        if let Ok(Saved::OfNode { node, saved: inner }) = saved {
-            self.node = Some(node);
-            saved = Saved::decode(inner);
+    pub(super) fn restore(
+        &mut self,
+        state: Bytes,
+    ) -> Result<Vec<(Transaction, bool)>, DecodeError> {
+        if state.is_empty() {
+            return Ok(Vec::new());
         }
+        let (node, saved) = match Saved::decode(state)? {
+            Saved::OfNode { node, saved } => (Some(node), Saved::decode(saved)?),
+            saved => (self.node, saved),
+        };
         let (history, order, newest_forgotten, reversed) = match saved {
-            Ok(Saved::Commits {
+            Saved::Commits {
                 history,
                 order,
                 newest_forgotten,
-            }) => (history, order, newest_forgotten, Vec::new()),
-            Ok(Saved::All {
+            } => (history, order, newest_forgotten, Vec::new()),
+            Saved::All {
                 history,
                 order,
                 forgotten,
                 lost,
                 elsewhere,
                 reversed,
-            }) => {
+            } => {
                 self.lost.extend(lost);
                 self.on_other_servers.extend(elsewhere);
                 self.reversed.extend(reversed.iter().copied());
                 (history, order, forgotten, reversed)
             }
-            Ok(Saved::OfNode { .. }) | Err(_) => return Vec::new(),
+            Saved::OfNode { .. } => {
+                let what = "the number of node IDs";
+                return Err(DecodeError::OutOfRange { what });
+            }
         };
+        self.node = node;
         let newer_commits = core::mem::take(&mut self.order);
         self.checkpointed_count = order.len();
         self.remembered_set.extend(&order);
@@ -392,7 +401,7 @@ impl Commits {
             .extend(newest_forgotten.into_iter().map(keyed_by_coordinator));
         self.had_marker_table = !history.is_empty() && !history.ends_with(' ');
         self.history = history;
-        reversed
+        Ok(reversed)
     }
 
     /// Whether an earlier run had a marker table. If so, a commit without a row is missing, and
@@ -493,6 +502,26 @@ mod tests {
         assert!(!commits.contains(t(2)));
     }
 
+    #[test]
+    fn an_undecodable_checkpoint_is_an_error_and_changes_nothing() {
+        let with_node = |saved: Bytes| {
+            let (node, mut bytes) = (NodeId(2), Vec::new());
+            Saved::OfNode { node, saved }.encode(&mut bytes);
+            Bytes::from(bytes)
+        };
+        let valid = Bytes::from(commits_up_to(2).save());
+        let truncated = valid.slice(..valid.len() - 1);
+        for state in [
+            truncated.clone(),
+            with_node(truncated),
+            with_node(with_node(valid)),
+        ] {
+            let mut commits = Commits::default();
+            assert!(commits.restore(state).is_err());
+            assert!(commits.node().is_none() && !commits.contains(t(1)));
+        }
+    }
+
     /// A participant that is started without its node ID uses different names.
     #[test]
     fn the_node_of_the_commits_is_not_forgotten() {
@@ -501,14 +530,16 @@ mod tests {
         let mut state = first.save();
         for _ in 0..2 {
             let mut restored = Commits::default();
-            restored.restore(state.into());
+            restored.restore(state.into()).expect("it is valid");
             assert_eq!(restored.node(), Some(NodeId(2)));
             assert!(restored.contains(t(1)));
             state = restored.save();
         }
         let mut commits_without_node = commits_up_to(1);
         let mut restored = Commits::for_node(Some(NodeId(2)));
-        restored.restore(commits_without_node.save().into());
+        restored
+            .restore(commits_without_node.save().into())
+            .expect("it is valid");
         assert_eq!(restored.node(), Some(NodeId(2)));
     }
 
@@ -526,7 +557,9 @@ mod tests {
         assert!(commits.forget_oldest_batch());
         assert!(!commits.is_recent(t(1)) && commits.contains(t(1)));
         let mut restored = Commits::default();
-        restored.restore(commits.save().into());
+        restored
+            .restore(commits.save().into())
+            .expect("it is valid");
         for mut commits in [commits, restored] {
             assert_eq!(commits.lost_commits(), [(t(1), Discrepancy::Lost)]);
             assert_eq!(commits.snapshot().compare("new").to_verify, []);
@@ -583,13 +616,13 @@ mod tests {
         second.add(t(3));
         second.add(t(4));
         let snapshot = second.snapshot();
-        second.restore(state.into());
+        second.restore(state.into()).expect("it is valid");
         assert_eq!(second.iter().collect::<Vec<_>>(), [t(1), t(2), t(3), t(4)]);
         // A survey that was running in the meantime did not check the restored commits.
         second.record_audit(&snapshot, "there".into(), &[], &BTreeSet::new());
         assert_eq!(second.history(), "here");
         // The first release saved nothing.
-        second.restore(Bytes::new());
+        second.restore(Bytes::new()).expect("it is valid");
         assert!(second.contains(t(1)));
     }
 }

@@ -7,12 +7,14 @@ use super::{
 };
 use bytes::Bytes;
 use consensus_core::{
+    DecodeError,
     contract::atomic_commit::{Event, Outcome, Request, Transaction},
     service::external::Resource,
 };
 use core::task::Waker;
 use std::{
-    string::ToString as _,
+    format,
+    string::{String, ToString as _},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering::SeqCst},
@@ -36,6 +38,7 @@ pub(crate) struct Participation<D: Dialect> {
     database: Arc<Database<D>>,
     scheduler_task: JoinHandle<()>,
     forwarded_calls: ForwardedCalls,
+    restore_failure: Option<String>,
 }
 
 /// Tracks the methods that [`ExternalService`](consensus_core::service::external::ExternalService)
@@ -81,7 +84,21 @@ impl<D: Dialect> Participation<D> {
             database,
             scheduler_task,
             forwarded_calls: ForwardedCalls::default(),
+            restore_failure: None,
         })
+    }
+
+    /// Stops all work. The node itself keeps running if a wrapper does not forward
+    /// `restore_failure`, so the failure is also logged.
+    fn fail_restore(&mut self, error: &DecodeError) {
+        self.scheduler_task.abort();
+        let reason = format!(
+            "the checkpoint of the database participant cannot be decoded ({error}): keep the data \
+             directory, and start the node with the application and release that wrote the checkpoint"
+        );
+        tracing::error!("{reason}");
+        self.database.record_failure(&reason);
+        self.restore_failure = Some(reason);
     }
 
     pub(crate) const fn database(&self) -> &Arc<Database<D>> {
@@ -137,6 +154,10 @@ impl<D: Dialect> Resource for Participation<D> {
 
     fn take(&mut self, requests: &mut Vec<Request>) {
         self.outbox.has_pending.store(false, SeqCst);
+        // Without the saved commits, a prepared transaction that has committed would be aborted.
+        if self.restore_failure.is_some() {
+            return;
+        }
         requests.append(&mut self.outbox.lock(&self.outbox.requests));
         // The checkpoint goes last, because it covers every outcome that these requests report.
         let mut commits = self.database.commits();
@@ -151,12 +172,18 @@ impl<D: Dialect> Resource for Participation<D> {
     }
 
     fn restore(&mut self, state: Bytes) {
-        let reversed = {
+        let result = {
             let mut commits = self.database.commits();
-            let reversed = commits.restore(state);
-            let dialect = &self.database.dialect;
-            dialect.resume(commits.history(), commits.node());
-            reversed
+            let result = commits.restore(state);
+            if result.is_ok() {
+                let dialect = &self.database.dialect;
+                dialect.resume(commits.history(), commits.node());
+            }
+            result
+        };
+        let reversed = match result {
+            Ok(reversed) => reversed,
+            Err(error) => return self.fail_restore(&error),
         };
         // List the lost commits now, because the database may not respond for a long time.
         self.database.refresh_lost_commits();
@@ -166,6 +193,10 @@ impl<D: Dialect> Resource for Participation<D> {
                 .send(SchedulerInput::Reversed(transaction, is_unknown));
         }
         let _ = self.input_tx.send(SchedulerInput::Survey);
+    }
+
+    fn restore_failure(&self) -> Option<&str> {
+        self.restore_failure.as_deref()
     }
 
     /// An older release would not find transactions prepared under the current names, and would

@@ -100,6 +100,10 @@ macro_rules! public_api {
                     self.0.restore(state);
                 }
 
+                fn restore_failure(&self) -> Option<&str> {
+                    self.0.restore_failure()
+                }
+
                 fn forbids_downgrade(&self) -> bool {
                     self.0.forbids_downgrade()
                 }

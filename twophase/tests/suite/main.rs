@@ -2,6 +2,7 @@
 //! compile time.
 
 mod abstract_machine;
+mod checkpoints;
 mod contract;
 mod cost;
 mod garbage;

@@ -2,12 +2,12 @@
 
 use crate::apps::locks::{LockPolicy, Locks, Verdict};
 use crate::{
-    Decoder, Field, NodeId,
+    DecodeError, Decoder, Field, NodeId,
     bank::{Update, Work, refusal},
     contract::atomic_commit::{Transaction, Vote},
     sorted::{SequenceMap, SequenceSet},
 };
-use alloc::vec::Vec;
+use alloc::{format, string::String, vec::Vec};
 use bytes::Bytes;
 
 /// The votes that a resource has decided on.
@@ -28,6 +28,19 @@ pub trait Resource {
     fn checkpoint(&mut self) -> Option<Bytes>;
     /// Replaces the state with a result of [`checkpoint`](Self::checkpoint).
     fn restore(&mut self, state: Bytes);
+    /// Why [`restore`](Self::restore) failed, with the remedy. Check this after every restore: a
+    /// resource that failed lacks committed transactions, so its node must stop. Default: `None`.
+    fn restore_failure(&self) -> Option<&str> {
+        None
+    }
+}
+
+/// The cause and the remedy for a checkpoint that `resource` cannot decode.
+pub(crate) fn undecodable_checkpoint(resource: &str, error: &DecodeError) -> String {
+    format!(
+        "the checkpoint of {resource} cannot be decoded ({error}): keep the data directory, and \
+         start the node with the application and release that wrote the checkpoint"
+    )
 }
 
 /// A set of accounts that all have the same initial balance.
@@ -51,6 +64,7 @@ pub struct Bank {
     checkpoint_every: usize,
     /// The size of the last checkpoint.
     checkpoint_bytes: usize,
+    restore_failure: Option<String>,
 }
 
 /// Roughly the log space that one commit takes.
@@ -78,6 +92,7 @@ impl Bank {
             applied_before_checkpoint: SequenceSet::default(),
             checkpoint_every,
             checkpoint_bytes: 0,
+            restore_failure: None,
         }
     }
 
@@ -231,6 +246,10 @@ impl Resource for Bank {
     }
 
     fn checkpoint(&mut self) -> Option<Bytes> {
+        // A new checkpoint would replace the only copy of the state that was not restored.
+        if self.restore_failure.is_some() {
+            return None;
+        }
         let commits_min =
             crate::log::growth::default_log_bytes_before_rewrite(self.checkpoint_bytes)
                 / COMMIT_BYTES;
@@ -255,12 +274,22 @@ impl Resource for Bank {
 
     fn restore(&mut self, state: Bytes) {
         self.checkpoint_bytes = state.len();
-        if let Ok(balance_deltas) = Vec::<Update>::take(&mut Decoder::new(state)) {
-            self.balance_deltas = balance_deltas
-                .into_iter()
-                .map(|u| (u.account, u.delta))
-                .collect();
+        let mut input = Decoder::new(state);
+        let decoded = Vec::<Update>::take(&mut input)
+            .and_then(|updates| input.finish("the balances").map(|()| updates));
+        match decoded {
+            Ok(balance_deltas) => {
+                self.balance_deltas = balance_deltas
+                    .into_iter()
+                    .map(|u| (u.account, u.delta))
+                    .collect();
+            }
+            Err(error) => self.restore_failure = Some(undecodable_checkpoint("the bank", &error)),
         }
+    }
+
+    fn restore_failure(&self) -> Option<&str> {
+        self.restore_failure.as_deref()
     }
 }
 

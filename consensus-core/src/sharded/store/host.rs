@@ -430,6 +430,10 @@ impl HostedShard {
         }
     }
 
+    pub(super) fn restore_failure(&self) -> Option<&str> {
+        self.store.restore_failure()
+    }
+
     /// See [`Store::checkpoint_effect`].
     pub(super) fn checkpoint_effect(&self) -> (usize, usize) {
         self.store.checkpoint_effect()

@@ -7,7 +7,7 @@ use crate::{
     ClientId, DecodeError, Decoder, Field, Sequence, Time,
     apps::locks::{Locks, Verdict},
     bank::{
-        accounts::{Resource, Votes},
+        accounts::{Resource, Votes, undecodable_checkpoint},
         refusal::LOCKED,
     },
     contract::atomic_commit::{Transaction, Vote},
@@ -16,7 +16,7 @@ use crate::{
 };
 use alloc::{
     collections::{BTreeMap, VecDeque},
-    string::ToString as _,
+    string::{String, ToString as _},
     vec::Vec,
 };
 use bytes::{Bytes, BytesMut};
@@ -159,6 +159,7 @@ pub struct Store {
     cuts: Cuts,
     unlocks_readers_early: bool,
     cuts_immediately: bool,
+    restore_failure: Option<String>,
 }
 
 /// The approximate size of an item in a checkpoint.
@@ -224,6 +225,7 @@ impl Store {
             cuts: Cuts::new(limits.timeout / 2),
             unlocks_readers_early: false,
             cuts_immediately: false,
+            restore_failure: None,
         }
     }
 
@@ -575,6 +577,10 @@ impl Resource for Store {
     }
 
     fn checkpoint(&mut self) -> Option<Bytes> {
+        // A new checkpoint would replace the only copy of the state that was not restored.
+        if self.restore_failure.is_some() {
+            return None;
+        }
         self.is_checkpoint_due(1, 1)
             .then(|| self.encode_checkpoint(usize::MAX))?
     }
@@ -586,20 +592,29 @@ impl Resource for Store {
             self.last_checkpoint_bytes,
             self.encoder,
         ) = (0, state.len(), None);
-        if let Ok((items, last_calls)) = decode::<State>(state) {
-            let items = items.into_iter().map(|(key, mut item)| {
-                item.value = item.value.as_deref().map(Bytes::copy_from_slice);
-                (Bytes::copy_from_slice(&key), item)
-            });
-            // Of equal keys, this keeps the last.
-            self.items = items.collect();
-            let sizes = self.items.iter().map(|(key, item)| stored_bytes(key, item));
-            self.item_bytes = sizes.sum();
-            (self.last_calls, self.eviction_order) = (BTreeMap::new(), BTreeMap::new());
-            for (client, call) in last_calls {
-                self.record_call(client, call);
+        let (items, last_calls) = match decode::<State>(state) {
+            Ok(state) => state,
+            Err(error) => {
+                self.restore_failure = Some(undecodable_checkpoint("the store", &error));
+                return;
             }
+        };
+        let items = items.into_iter().map(|(key, mut item)| {
+            item.value = item.value.as_deref().map(Bytes::copy_from_slice);
+            (Bytes::copy_from_slice(&key), item)
+        });
+        // Of equal keys, this keeps the last.
+        self.items = items.collect();
+        let sizes = self.items.iter().map(|(key, item)| stored_bytes(key, item));
+        self.item_bytes = sizes.sum();
+        (self.last_calls, self.eviction_order) = (BTreeMap::new(), BTreeMap::new());
+        for (client, call) in last_calls {
+            self.record_call(client, call);
         }
+    }
+
+    fn restore_failure(&self) -> Option<&str> {
+        self.restore_failure.as_deref()
     }
 }
 

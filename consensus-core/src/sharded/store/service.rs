@@ -12,7 +12,7 @@ use crate::{
     sharded::{Event, Request, placement::Placement},
     sorted::SortedMap,
 };
-use alloc::boxed::Box;
+use alloc::{boxed::Box, format, string::String};
 use core::time::Duration;
 
 /// An upper bound on the size of a reply, excluding the value that it returns.
@@ -75,6 +75,8 @@ pub struct StoreService {
     manager: Option<MembershipManager>,
     /// The operator's pending request to transfer leadership of all shards hosted here.
     pending_transfer: Option<CallId>,
+    /// Set once a shard has failed to restore its checkpoint.
+    failure: Option<String>,
     #[cfg(feature = "faults")]
     fault: Option<crate::sharded::PlantedBug>,
 }
@@ -91,6 +93,7 @@ impl StoreService {
             hosted_shards: SortedMap::new(),
             manager: None,
             pending_transfer: None,
+            failure: None,
             #[cfg(feature = "faults")]
             fault: None,
         }
@@ -133,6 +136,10 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
             read_bytes_max: Limits::default().read_bytes_max,
             ..self.limits
         }))
+    }
+
+    fn failure(&self) -> Option<&str> {
+        self.failure.as_deref()
     }
 
     fn joined_with(&mut self, disk: DiskId) {
@@ -179,6 +186,11 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                 {
                     hosted_shard.advance_clock(now, &mut out.requests);
                     hosted_shard.on_event(event, &mut out.requests);
+                    if let Some(reason) = hosted_shard.restore_failure() {
+                        self.failure = Some(format!("shard {shard}: {reason}"));
+                        // Until the node stops, the shard must neither serve nor write a checkpoint.
+                        self.hosted_shards.remove(&shard);
+                    }
                 }
             }
             Event::Asked {

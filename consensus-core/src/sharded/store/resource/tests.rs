@@ -288,3 +288,15 @@ fn large_checkpoints_are_staggered_and_wait_for_a_stable_leader() {
         "only the first is early"
     );
 }
+
+#[test]
+fn an_undecodable_checkpoint_is_reported_and_never_replaced() {
+    let mut store = empty_store(1);
+    commit(&mut store, 1);
+    let state = store.checkpoint().expect("one is due");
+    let mut restored = empty_store(1);
+    restored.restore(state.slice(..state.len() - 1));
+    assert!(restored.restore_failure().is_some());
+    commit(&mut restored, 2);
+    assert_eq!(restored.checkpoint(), None);
+}
