@@ -40,6 +40,10 @@ impl Field for Tick {
 /// early. Start the lease at the next entry that changes the clock instead. It then lasts longer
 /// than promised and, as long as the leaders' own clocks are accurate, never shorter.
 ///
+/// A tick is an ordinary command, so a client can send one too. Implement
+/// [`StateMachine::tick_in`](crate::StateMachine::tick_in) to reject ticks from future epochs, which
+/// would stop the clock. [`Tick::led`] is not checked.
+///
 /// ```
 /// use consensus_core::{Epoch, LogClock, Tick};
 /// # use std::time::Duration;

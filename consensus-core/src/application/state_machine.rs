@@ -136,6 +136,14 @@ pub trait StateMachine {
         false
     }
 
+    /// For a state machine that keeps a [`LogClock`](crate::LogClock): the tick in `command`, if
+    /// any. A tick from a future epoch would stop the clock, so the node that receives one rejects
+    /// it as malformed before it enters the log. A wrapper must forward this.
+    fn tick_in(&self, command: &[u8]) -> Option<crate::Tick> {
+        let _ = command;
+        None
+    }
+
     /// Whether a client request is read-only and can bypass the log.
     fn is_read(&self, body: &[u8]) -> bool {
         let _ = body;

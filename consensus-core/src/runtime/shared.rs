@@ -151,6 +151,10 @@ impl<S: StateMachine> StateMachine for Shared<S> {
         self.state().exceeds_limits(body)
     }
 
+    fn tick_in(&self, command: &[u8]) -> Option<crate::Tick> {
+        self.state().tick_in(command)
+    }
+
     fn who_leads(&self, body: &[u8], leader: Option<NodeId>) -> Option<Bytes> {
         self.state().who_leads(body, leader)
     }

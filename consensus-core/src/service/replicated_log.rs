@@ -270,6 +270,13 @@ where
             if call.sequence != Sequence(0) && machine.exceeds_limits(&call.body) {
                 return Some(Answer::Refused(Refusal::TooLarge));
             }
+            // Ignoring such a tick when it is applied would diverge from replicas of release 0.1.2.
+            if call.sequence != Sequence(0)
+                && let Some(tick) = machine.tick_in(&call.body)
+                && tick.epoch > self.newest_epoch
+            {
+                return Some(Answer::Refused(Refusal::Malformed));
+            }
             machine.who_leads(&call.body, self.leader).map(Answer::Done)
         };
         match self.consult(immediate_response) {

@@ -305,6 +305,13 @@ impl StateMachine for Service {
         })
     }
 
+    fn tick_in(&self, command: &[u8]) -> Option<Tick> {
+        match Operation::decode(Bytes::copy_from_slice(command)) {
+            Ok(Operation::Tick { tick }) => Some(tick),
+            _ => None,
+        }
+    }
+
     fn is_read(&self, body: &[u8]) -> bool {
         matches!(
             Operation::decode(Bytes::copy_from_slice(body)),

@@ -84,6 +84,10 @@ impl<S: StateMachine> StateMachine for ObservedState<S> {
         lock(&self.0).exceeds_limits(body)
     }
 
+    fn tick_in(&self, command: &[u8]) -> Option<consensus_core::Tick> {
+        lock(&self.0).tick_in(command)
+    }
+
     fn is_read(&self, body: &[u8]) -> bool {
         lock(&self.0).is_read(body)
     }

@@ -125,6 +125,10 @@ impl<S: StateMachine> StateMachine for Replica<S> {
         self.machine.exceeds_limits(body)
     }
 
+    fn tick_in(&self, command: &[u8]) -> Option<crate::Tick> {
+        self.machine.tick_in(command)
+    }
+
     fn who_leads(&self, body: &[u8], leader: Option<NodeId>) -> Option<Bytes> {
         self.query_machine(body, |machine| machine.who_leads(body, leader))
     }
