@@ -53,7 +53,7 @@ pub trait FileSystem: Send + Sync + 'static {
         let written = bytes.len();
         Ok((bytes, written))
     }
-    /// Creates an empty file, replacing any existing one.
+    /// Creates an empty file, replacing any existing one. A symlink is replaced, not followed.
     ///
     /// # Errors
     /// Any I/O error.
@@ -232,7 +232,16 @@ impl FileSystem for RealFileSystem {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true);
         options.mode(0o600);
-        Ok(Box::new(RealFile(options.open(file)?)))
+        options.custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed());
+        let created = match options.open(file) {
+            // The error code for a symlink differs between systems.
+            Err(_) if file.is_symlink() => {
+                fs::remove_file(file)?;
+                options.create_new(true).open(file)?
+            }
+            result => result?,
+        };
+        Ok(Box::new(RealFile(created)))
     }
 
     fn open(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {

@@ -61,6 +61,9 @@ fn failed_at(step: Step) -> impl FnOnce(io::Error) -> Failure {
 /// Replaces `target`, a file in a data directory, by way of its sibling `temp_path`.
 /// Feature `wal`.
 ///
+/// A symlink at either path is replaced, and the file that it points to is unchanged, because that
+/// file may belong to another node or user. The directory itself may be a symlink.
+///
 /// # Errors
 /// Any I/O error, and if the file system cannot sync directories.
 pub fn replace_file(
@@ -90,4 +93,31 @@ pub fn install_file(file: File, temp_path: &Path, target: &Path, bytes: &[u8]) -
         }
         _ => Err(error),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::{fs, os::unix::fs::symlink};
+
+    #[test]
+    fn only_a_symlink_to_the_directory_is_followed() -> io::Result<()> {
+        for link_name in ["data/file.new", "data/file"] {
+            for destination in ["unrelated", "missing"] {
+                let dir = tempfile::tempdir()?;
+                let path = |name: &str| dir.path().join(name);
+                fs::create_dir(path("disk"))?;
+                symlink("disk", path("data"))?;
+                fs::write(path("unrelated"), "old")?;
+                symlink(path(destination), path(link_name))?;
+
+                let (temp_path, target) = (path("data/file.new"), path("data/file"));
+                replace_file(&RealFileSystem, &temp_path, &target, b"new")?;
+                assert_eq!(fs::read(path("disk/file"))?, b"new");
+                assert_eq!(fs::read(path("unrelated"))?, b"old");
+                assert!(!target.is_symlink() && !path("missing").exists());
+            }
+        }
+        Ok(())
+    }
 }
