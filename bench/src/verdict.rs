@@ -4,9 +4,12 @@
 //! the clock was read in the wrong place. Each rule here catches one such mistake. A run that breaks a rule
 //! is shown and marked, but never ranked.
 
+#[allow(deprecated)]
+pub use crate::compat::verdict::{Evidence, judge};
+
 use crate::{
     recorder::{Counts, Measured},
-    report::model::{CheckReport, Verdict},
+    report::model::{CheckReport, Defect, DefectKind, Run, Verdict},
 };
 
 /// Relative tolerance for Little's law.
@@ -22,7 +25,8 @@ const MIN_STARVED_LATENESS_US: u64 = 1_000;
 
 /// The facts about a run that determine its validity.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Evidence {
+#[non_exhaustive]
+pub struct RunEvidence {
     /// Mean number of operations in flight, as the issuing side counts them. In a closed loop it is
     /// the number of clients.
     pub in_flight: f64,
@@ -41,7 +45,7 @@ pub struct Evidence {
     pub check: Option<CheckReport>,
 }
 
-impl Evidence {
+impl RunEvidence {
     /// For a closed loop of `clients`, or for an open one at `rate` operations per second.
     #[must_use]
     pub fn of(measured: &Measured, clients: u32, rate: Option<f64>) -> Self {
@@ -63,20 +67,34 @@ impl Evidence {
     }
 }
 
-/// Judges a run.
-#[must_use]
-pub fn judge(evidence: &Evidence) -> Verdict {
-    let violations = [
-        check_littles_law(evidence),
-        check_rate(evidence),
-        check_lost_operations(evidence),
-        check_client_starvation(evidence),
-        check_safety(evidence),
-    ];
-    let mut reasons: Vec<String> = violations.into_iter().flatten().collect();
-    let valid = reasons.is_empty();
-    reasons.extend(oversubscription_warning(evidence));
-    Verdict { valid, reasons }
+impl Run {
+    /// Replaces the verdict with the one that follows from `evidence`.
+    pub fn judge(&mut self, evidence: &RunEvidence) {
+        self.defect = None;
+        self.verdict = Verdict {
+            valid: true,
+            reasons: oversubscription_warning(evidence).into_iter().collect(),
+        };
+        let defects = [
+            check_littles_law(evidence).map(|reason| (DefectKind::Measurement, reason)),
+            check_rate(evidence).map(|reason| (DefectKind::MissedRate, reason)),
+            check_lost_operations(evidence).map(|reason| (DefectKind::Measurement, reason)),
+            check_client_starvation(evidence).map(|reason| (DefectKind::Starved, reason)),
+            check_safety(evidence),
+        ];
+        for (kind, reason) in defects.into_iter().flatten().rev() {
+            self.invalidate(kind, reason);
+        }
+    }
+
+    /// Marks the run invalid, and puts this reason first. It becomes the [`defect`](Self::defect)
+    /// unless the run has one of an earlier kind.
+    pub fn invalidate(&mut self, kind: DefectKind, reason: String) {
+        self.verdict.refuse(reason.clone());
+        if self.defect.as_ref().is_none_or(|main| kind <= main.kind) {
+            self.defect = Some(Defect { kind, reason });
+        }
+    }
 }
 
 /// Reports a run in which no operation completed.
@@ -131,7 +149,7 @@ impl Verdict {
 }
 
 /// [Little61]: the number of operations in flight is the rate times the latency. This holds for any system over a long enough time, so a violation means that the measurement is wrong.
-fn check_littles_law(evidence: &Evidence) -> Option<String> {
+fn check_littles_law(evidence: &RunEvidence) -> Option<String> {
     let (in_flight, rate_times_latency) = (evidence.in_flight, evidence.rate_times_latency);
     // `NaN` does not pass.
     let is_within_tolerance = (in_flight - rate_times_latency).abs()
@@ -144,7 +162,7 @@ fn check_littles_law(evidence: &Evidence) -> Option<String> {
     })
 }
 
-fn check_rate(evidence: &Evidence) -> Option<String> {
+fn check_rate(evidence: &RunEvidence) -> Option<String> {
     let (target_rate, achieved_rate) = evidence.rate?;
     let is_within_tolerance = (target_rate - achieved_rate).abs() <= RATE_TOLERANCE * target_rate;
     (!is_within_tolerance).then(|| {
@@ -155,7 +173,7 @@ fn check_rate(evidence: &Evidence) -> Option<String> {
     })
 }
 
-fn check_lost_operations(evidence: &Evidence) -> Option<String> {
+fn check_lost_operations(evidence: &RunEvidence) -> Option<String> {
     (evidence.lost > 0).then(|| {
         format!(
             "lost: {} operations neither completed nor timed out",
@@ -165,7 +183,7 @@ fn check_lost_operations(evidence: &Evidence) -> Option<String> {
 }
 
 /// Detects starved clients, whose own delay makes up much of the reported latency.
-fn check_client_starvation(evidence: &Evidence) -> Option<String> {
+fn check_client_starvation(evidence: &RunEvidence) -> Option<String> {
     let (lateness, response) = evidence.late?;
     let is_starved = lateness > MIN_STARVED_LATENESS_US
         && lateness as f64 > MAX_LATENESS_SHARE * response as f64;
@@ -177,16 +195,19 @@ fn check_client_starvation(evidence: &Evidence) -> Option<String> {
     })
 }
 
-fn check_safety(evidence: &Evidence) -> Option<String> {
+fn check_safety(evidence: &RunEvidence) -> Option<(DefectKind, String)> {
     let check = evidence.check.as_ref().filter(|check| !check.ok)?;
     Some(match check.is_broken() {
-        true => format!("not {}: {}", check.kind, check.detail),
-        false => check.detail.clone(),
+        true => (
+            DefectKind::Unsafe,
+            format!("not {}: {}", check.kind, check.detail),
+        ),
+        false => (DefectKind::Measurement, check.detail.clone()),
     })
 }
 
 /// A warning: all nodes are slowed down alike, so ratios within the run stay meaningful.
-fn oversubscription_warning(evidence: &Evidence) -> Option<String> {
+fn oversubscription_warning(evidence: &RunEvidence) -> Option<String> {
     let (processes, cores) = evidence.load?;
     (processes > cores).then(|| {
         format!("oversubscribed: {processes} busy processes on {cores} cores; compare within this run only")
@@ -197,10 +218,17 @@ fn oversubscription_warning(evidence: &Evidence) -> Option<String> {
 mod tests {
     use super::*;
     use crate::recorder::{Kind, Outcome, Recorder, Sample, Window};
+    use crate::report::model::Failure;
     use std::time::Duration;
 
-    fn valid_evidence() -> Evidence {
-        Evidence {
+    fn verdict_of(evidence: &RunEvidence) -> Verdict {
+        let mut run = Run::default();
+        run.judge(evidence);
+        run.verdict
+    }
+
+    fn valid_evidence() -> RunEvidence {
+        RunEvidence {
             in_flight: 64.0,
             rate_times_latency: 63.0,
             rate: None,
@@ -211,8 +239,8 @@ mod tests {
         }
     }
 
-    fn only_invalid_reason(evidence: &Evidence) -> String {
-        let verdict = judge(evidence);
+    fn only_invalid_reason(evidence: &RunEvidence) -> String {
+        let verdict = verdict_of(evidence);
         assert!(!verdict.valid, "{verdict:?}");
         assert_eq!(verdict.reasons.len(), 1, "{verdict:?}");
         verdict.reasons[0].clone()
@@ -221,7 +249,7 @@ mod tests {
     #[test]
     fn sound_run_is_valid_without_warnings() {
         assert_eq!(
-            judge(&valid_evidence()),
+            verdict_of(&valid_evidence()),
             Verdict {
                 valid: true,
                 reasons: vec![]
@@ -232,7 +260,7 @@ mod tests {
     #[test]
     fn run_that_violates_littles_law_is_invalid() {
         for wrong_product in [60.0, 68.0, 0.0, f64::NAN] {
-            let evidence = Evidence {
+            let evidence = RunEvidence {
                 rate_times_latency: wrong_product,
                 ..valid_evidence()
             };
@@ -245,11 +273,11 @@ mod tests {
 
     #[test]
     fn an_open_loop_that_misses_its_rate_is_invalid() {
-        let evidence = |achieved_rate| Evidence {
+        let evidence = |achieved_rate| RunEvidence {
             rate: Some((5_000.0, achieved_rate)),
             ..valid_evidence()
         };
-        assert!(judge(&evidence(4_901.0)).valid);
+        assert!(verdict_of(&evidence(4_901.0)).valid);
         assert!(only_invalid_reason(&evidence(4_899.0)).starts_with("rate: 4899.0"));
         assert!(
             only_invalid_reason(&evidence(5_200.0)).starts_with("rate: 5200.0"),
@@ -298,7 +326,7 @@ mod tests {
 
     #[test]
     fn a_run_that_loses_operations_is_invalid() {
-        let evidence = Evidence {
+        let evidence = RunEvidence {
             lost: 3,
             ..valid_evidence()
         };
@@ -307,7 +335,7 @@ mod tests {
 
     #[test]
     fn a_run_whose_clients_were_starved_is_invalid() {
-        let evidence = |lateness, response| Evidence {
+        let evidence = |lateness, response| RunEvidence {
             late: Some((lateness, response)),
             ..valid_evidence()
         };
@@ -315,29 +343,30 @@ mod tests {
             only_invalid_reason(&evidence(6_000, 10_000))
                 .starts_with("starved: free clients sent up to 6000 µs")
         );
-        assert!(judge(&evidence(4_000, 10_000)).valid);
+        assert!(verdict_of(&evidence(4_000, 10_000)).valid);
         assert!(
-            judge(&evidence(900, 1_000)).valid,
+            verdict_of(&evidence(900, 1_000)).valid,
             "a slice of the scheduler"
         );
     }
 
     #[test]
     fn a_run_that_fails_its_safety_check_is_invalid() {
-        let check = |ok| CheckReport {
+        let check = |ok: bool| CheckReport {
             kind: "linearizable".into(),
             operations: 9,
             ok,
+            failure: (!ok).then_some(Failure::Violated),
             detail: "a stale read".into(),
         };
         assert!(
-            judge(&Evidence {
+            verdict_of(&RunEvidence {
                 check: Some(check(true)),
                 ..valid_evidence()
             })
             .valid
         );
-        let evidence = Evidence {
+        let evidence = RunEvidence {
             check: Some(check(false)),
             ..valid_evidence()
         };
@@ -346,8 +375,9 @@ mod tests {
             "not linearizable: a stale read"
         );
         let mut unchecked = check(false);
+        unchecked.failure = Some(Failure::Inconclusive);
         unchecked.detail = "unchecked: node 2 is silent".into();
-        let evidence = Evidence {
+        let evidence = RunEvidence {
             check: Some(unchecked),
             ..valid_evidence()
         };
@@ -359,14 +389,14 @@ mod tests {
 
     #[test]
     fn oversubscription_is_a_warning_that_leaves_a_run_valid() {
-        let verdict = judge(&Evidence {
+        let verdict = verdict_of(&RunEvidence {
             load: Some((4, 2)),
             ..valid_evidence()
         });
         assert!(verdict.valid);
         assert!(verdict.reasons[0].starts_with("oversubscribed: 4 busy processes on 2 cores"));
         assert!(
-            judge(&Evidence {
+            verdict_of(&RunEvidence {
                 load: Some((2, 2)),
                 ..valid_evidence()
             })
@@ -385,21 +415,36 @@ mod tests {
         };
         let reason = nothing_done(&counts).expect("nothing was done");
         assert!(reason.starts_with("nothing was done: 7 operations failed"));
-        let mut verdict = judge(&valid_evidence());
+        let mut verdict = verdict_of(&valid_evidence());
         verdict.refuse(reason);
         assert!(!verdict.valid && verdict.reasons.len() == 1);
         assert_eq!(nothing_done(&Counts { done: 1, ..counts }), None);
     }
 
     #[test]
+    fn the_root_cause_is_the_defect_of_a_run() {
+        let mut run = Run::default();
+        run.judge(&RunEvidence {
+            rate: Some((100.0, 1.0)),
+            lost: 1,
+            late: Some((6_000, 10_000)),
+            ..valid_evidence()
+        });
+        run.invalidate(DefectKind::Overloaded, "abandoned".into());
+        assert_eq!(run.defect.as_ref().unwrap().kind, DefectKind::Starved);
+        run.judge(&valid_evidence());
+        assert_eq!(run.defect, None);
+    }
+
+    #[test]
     fn every_broken_rule_is_named() {
-        let evidence = Evidence {
+        let evidence = RunEvidence {
             rate_times_latency: 1.0,
             rate: Some((100.0, 1.0)),
             lost: 1,
             load: Some((4, 2)),
             ..valid_evidence()
         };
-        assert_eq!(judge(&evidence).reasons.len(), 4);
+        assert_eq!(verdict_of(&evidence).reasons.len(), 4);
     }
 }

@@ -6,7 +6,7 @@ use bench::{
     load::{Begun, RecordShards},
     recorder::{Kind, Measured, Outcome, Window},
     report::{environment::cores, model},
-    verdict::{Evidence, judge, missed_rate, nothing_done},
+    verdict::{RunEvidence, missed_rate, nothing_done},
     workload::{Arrivals, Operations, Schedule, Workload},
 };
 use bytes::Bytes;
@@ -61,14 +61,14 @@ fn run(load: &Load, workload: &Workload, measured: Measured, cpu: Duration) -> m
     let nodes = load.members.len() as u32;
     // As for our nodes, count the operations that ended while CPU time was measured.
     let completed = measured.throughput_ops * load.seconds;
-    let mut evidence = Evidence::of(&measured, load.clients, rate);
+    let mut evidence = RunEvidence::of(&measured, load.clients, rate);
     evidence.rate = rate.and_then(|_| missed_rate(&measured, load.seconds));
     evidence.load = Some((nodes + 1, cores()));
-    let mut verdict = judge(&evidence);
-    if let Some(reason) = nothing_done(&measured.counts) {
-        verdict.refuse(reason);
-    }
     let mut run = model::Run::default();
+    run.judge(&evidence);
+    if let Some(reason) = nothing_done(&measured.counts) {
+        run.invalidate(model::DefectKind::NoProgress, reason);
+    }
     run.algorithm.clone_from(&load.system);
     run.nodes = nodes;
     run.clients = load.clients;
@@ -92,7 +92,6 @@ fn run(load: &Load, workload: &Workload, measured: Measured, cpu: Duration) -> m
         run.per_operation.cpu_us = cpu.as_secs_f64() * 1e6 / completed;
     }
     run.rss_bytes_max = resident_bytes_max(&load.members).unwrap_or(0);
-    run.verdict = verdict;
     run
 }
 

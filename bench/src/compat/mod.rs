@@ -9,8 +9,10 @@ mod fault;
 pub(crate) mod render;
 mod report;
 mod run;
+mod search;
 #[cfg(test)]
 mod tests;
+pub(crate) mod verdict;
 
 /// The report types of releases up to 0.1.2. They read every report, but omit newer figures: use
 /// [`model`](crate::report::model) instead.
@@ -19,9 +21,11 @@ pub mod json {
         fault::FaultReport,
         report::{Environment, Report},
         run::{Details, PerOperation, Run},
+        search::{Search, SearchStep},
+        verdict::CheckReport,
     };
     pub use crate::report::model::{
-        CheckReport, Durability, Floor, Latency, Loop, Recovery, SCHEMA, Search, SearchStep,
-        Setting, Site, Stages, TimelinePoint, Verdict,
+        Durability, Floor, Latency, Loop, Recovery, SCHEMA, Setting, Site, Stages, TimelinePoint,
+        Verdict,
     };
 }

@@ -1,10 +1,7 @@
 //! The released `Report` and `Environment`.
 
-use super::run::Run;
-use crate::report::{
-    Figure, JoinError, ReportError,
-    model::{self, Search},
-};
+use super::{run::Run, search::Search};
+use crate::report::{Figure, JoinError, ReportError, model};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
@@ -31,7 +28,7 @@ impl From<Report> for model::Report {
         let runs = old.runs.into_iter().map(Into::into).collect();
         Self {
             schema: old.schema,
-            searches: old.searches,
+            searches: old.searches.into_iter().map(Into::into).collect(),
             ..Self::new(old.command, old.environment.into(), runs)
         }
     }
@@ -42,7 +39,7 @@ impl From<model::Report> for Report {
         Self {
             schema: new.schema,
             command: new.command,
-            searches: new.searches,
+            searches: new.searches.into_iter().map(Into::into).collect(),
             environment: new.environment.into(),
             runs: new.runs.into_iter().map(Into::into).collect(),
         }

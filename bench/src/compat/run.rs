@@ -1,11 +1,11 @@
 //! The released `Run`. It cannot gain fields, so it stores its details and its idle CPU usage in
 //! entries of `Verdict::reasons`, and its split in a suffix of `placement`.
 
-use super::fault::FaultReport;
+use super::{fault::FaultReport, verdict::CheckReport};
 use crate::report::{
     model::{
-        self, CheckReport, Durability, Floor, Latency, Load, Loop, Setting, Site, Split, Stages,
-        TimelinePoint, Verdict,
+        self, Durability, Floor, Latency, Load, Loop, Setting, Site, Split, Stages, TimelinePoint,
+        Verdict,
     },
     upgrade,
 };
@@ -221,7 +221,7 @@ impl From<Run> for model::Run {
             histogram: old.histogram,
             rss_bytes_max: old.rss_bytes_max,
             timeline: old.timeline,
-            check: old.check,
+            check: old.check.map(Into::into),
             in_flight: old.in_flight,
             floor: old.floor,
             options: details.options,
@@ -276,7 +276,7 @@ impl From<model::Run> for Run {
             histogram: new.histogram,
             rss_bytes_max: new.rss_bytes_max,
             timeline: new.timeline,
-            check: new.check,
+            check: new.check.map(Into::into),
             verdict: new.verdict,
             in_flight: new.in_flight,
             floor: new.floor,

@@ -144,3 +144,18 @@ fn report_of_release_0_1_2_round_trips_without_loss() {
         }
     }
 }
+
+#[test]
+fn conversion_preserves_the_failure_of_checks_and_steps() {
+    for failure in [model::Failure::Violated, model::Failure::Inconclusive] {
+        let is_violated = failure == model::Failure::Violated;
+        let described = Some((failure, "a reason".to_owned()));
+        let check = CheckReport::from(model::CheckReport::new("atomic", 9, described.clone()));
+        assert_eq!(check.is_broken(), is_violated);
+        assert_eq!(model::CheckReport::from(check).failure, Some(failure));
+        let run = model::Run::default();
+        let step = SearchStep::from(model::SearchStep::new(&run, 500.0, described));
+        assert_eq!(step.is_measured(), is_violated);
+        assert_eq!(model::SearchStep::from(step).failure, Some(failure));
+    }
+}

@@ -20,7 +20,7 @@ mod group;
 pub mod html;
 mod join;
 mod layout;
-mod missing;
+pub(crate) mod missing;
 pub mod model;
 mod number;
 mod outages;

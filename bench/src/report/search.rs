@@ -8,29 +8,6 @@ use super::{
 };
 use crate::statistics::median;
 
-/// Prefixes of the reasons why a run says nothing about the system at its rate.
-const UNMEASURED_REASON_PREFIXES: [&str; 9] = [
-    "clients: ",
-    "parted: ",
-    "starved: ",
-    "little's law: ",
-    "lost: ",
-    "empty reads: ",
-    "unchecked: ",
-    "--fault ",
-    "broke off: ",
-];
-
-impl SearchStep {
-    /// Whether the run shows how the system performs at this rate. It does not if the clients were
-    /// too slow or too few, or the run was aborted; the rate may then hold on another machine.
-    #[must_use]
-    pub fn is_measured(&self) -> bool {
-        let mut unmeasured = UNMEASURED_REASON_PREFIXES.iter();
-        self.held || !unmeasured.any(|prefix| self.why.starts_with(prefix))
-    }
-}
-
 /// Latency at one share of the searched rate.
 pub(super) struct ShareLatency {
     pub(super) percent: u32,
@@ -214,6 +191,9 @@ fn share_latencies(report: &Report, variant: &str) -> Vec<ShareLatency> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::report::model::Failure;
+
+    const STARVED_REASON: &str = "starved: free clients";
 
     fn search(rate: Option<f64>, steps: &[(f64, &str)]) -> Search {
         let step = |(rate, reason): &(f64, &str)| SearchStep {
@@ -221,6 +201,11 @@ mod tests {
             throughput_ops: *rate,
             p99_us: 900,
             held: reason.is_empty(),
+            failure: match *reason {
+                "" => None,
+                STARVED_REASON => Some(Failure::Inconclusive),
+                _ => Some(Failure::Violated),
+            },
             why: (*reason).to_owned(),
         };
         Search {
@@ -246,7 +231,7 @@ mod tests {
 
     #[test]
     fn missed_bound_is_distinguished_from_failed_measurement() {
-        let (slow, starved) = ("p99 is 12000 µs", "starved: free clients");
+        let (slow, starved) = ("p99 is 12000 µs", STARVED_REASON);
         let sustained = search(Some(500.0), &[(900.0, starved), (500.0, ""), (600.0, slow)]);
         let inconclusive = search(Some(500.0), &[(900.0, slow), (500.0, ""), (600.0, starved)]);
         let unsustained = search(None, &[(900.0, starved), (450.0, slow)]);
@@ -298,7 +283,7 @@ mod tests {
         let attempts = [
             (500.0, ""),
             (600.0, "p99 is 12000 µs"),
-            (600.0, "starved: "),
+            (600.0, STARVED_REASON),
         ];
         assert_eq!(render_result(vec![search(Some(500.0), &attempts)]).0, "500");
     }

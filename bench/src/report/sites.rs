@@ -77,27 +77,34 @@ impl SiteRow {
     }
 }
 
+/// The figure that a column shows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Statistic {
+    Median,
+    Predicted,
+    P99,
+}
+
 /// A column of the table of sites.
 pub(super) struct Column {
     pub(super) title: String,
     kind: Kind,
-    select: fn(SiteLatency) -> f64,
+    pub(super) statistic: Statistic,
 }
 
 impl Column {
     /// The columns in which at least one of the rows has a value.
     pub(super) fn with_values(rows: &[(&RunGroup<'_>, SiteRow)]) -> Vec<Self> {
-        type Figure = (&'static str, fn(SiteLatency) -> f64);
-        const FIGURES: [Figure; 3] = [
-            ("p50", |times| times.p50),
-            ("predicted", |times| times.predicted),
-            ("p99", |times| times.p99),
+        const FIGURES: [(&str, Statistic); 3] = [
+            ("p50", Statistic::Median),
+            ("predicted", Statistic::Predicted),
+            ("p99", Statistic::P99),
         ];
         let columns = Kind::ALL.into_iter().flat_map(|kind| {
-            FIGURES.map(|(name, select)| Self {
+            FIGURES.map(|(name, statistic)| Self {
                 title: format!("{} {name}", kind.label()),
                 kind,
-                select,
+                statistic,
             })
         });
         columns
@@ -106,7 +113,12 @@ impl Column {
     }
 
     pub(super) fn value(&self, row: &SiteRow) -> f64 {
-        (self.select)(row.latency_of(self.kind))
+        let latency = row.latency_of(self.kind);
+        match self.statistic {
+            Statistic::Median => latency.p50,
+            Statistic::Predicted => latency.predicted,
+            Statistic::P99 => latency.p99,
+        }
     }
 }
 

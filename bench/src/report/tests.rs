@@ -4,7 +4,7 @@ mod drawings;
 mod files;
 
 use super::{
-    model::{CheckReport, Report, Run},
+    model::{CheckReport, Failure, Report, Run},
     *,
 };
 use crate::recorder::{Kind, Outcome, Recorder, Sample, Window};
@@ -68,6 +68,7 @@ fn report() -> Report {
         kind: "linearizable".into(),
         operations: 9,
         ok: false,
+        failure: Some(Failure::Violated),
         detail,
     });
     unsafe_run.verdict.valid = false;
@@ -435,6 +436,7 @@ fn searches_are_listed_best_first_and_their_runs_are_not_ranked() {
             throughput_ops: rate,
             p99_us: 70_000,
             held: false,
+            failure: Some(Failure::Violated),
             why: "p99 is 70000 µs".into(),
         }],
     };

@@ -10,7 +10,11 @@
 
 use super::{fault::Schedule, load::Transfers, nodes::Nodes, plan::Plan};
 use crate::algorithms::Catalogue;
-use bench::{app::bank::body, load::Participants, report::model::CheckReport};
+use bench::{
+    app::bank::body,
+    load::Participants,
+    report::model::{CheckReport, Failure},
+};
 use consensus_core::{
     ClientId, NodeId, Sequence, Wire,
     bank::{Operation, Outcome, Update},
@@ -212,24 +216,19 @@ impl Holdings {
 /// Compares the clients' outcomes with the nodes' accounts.
 pub(super) fn check_atomicity(nodes: u16, reported: &Transfers, audit: Audit) -> CheckReport {
     let unfinished = describe_unfinished(&audit);
-    let detail = match check_balances(
+    let failure = match check_balances(
         Participants::new(nodes, audit.participants),
         reported,
         audit.holdings,
     ) {
-        Ok(()) => unfinished.unwrap_or_default(),
-        Err(detail) => detail,
+        Ok(()) => unfinished,
+        Err(detail) => Some((Failure::Violated, detail)),
     };
-    CheckReport {
-        kind: "atomic".to_owned(),
-        operations: reported.done + reported.open,
-        ok: detail.is_empty(),
-        detail,
-    }
+    CheckReport::new("atomic", reported.done + reported.open, failure)
 }
 
 /// Reports transactions that stay in doubt, or nodes that did not respond.
-fn describe_unfinished(audit: &Audit) -> Option<String> {
+fn describe_unfinished(audit: &Audit) -> Option<(Failure, String)> {
     let Audit {
         holdings,
         unresponsive_nodes,
@@ -239,24 +238,27 @@ fn describe_unfinished(audit: &Audit) -> Option<String> {
     if !unresponsive_nodes.is_empty() {
         let unresponsive_nodes: Vec<_> =
             unresponsive_nodes.iter().map(ToString::to_string).collect();
-        return Some(format!(
+        let detail = format!(
             "unchecked: node {} runs, and does not report its accounts",
             unresponsive_nodes.join(" and node ")
-        ));
+        );
+        return Some((Failure::Inconclusive, detail));
     }
     if holdings.is_empty() {
-        return Some("unchecked: no node reports its accounts".to_owned());
+        let detail = "unchecked: no node reports its accounts".to_owned();
+        return Some((Failure::Inconclusive, detail));
     }
     let stuck = holdings
         .iter()
         .find(|holdings| holdings.prepared_count > 0)?;
     configured_grace_period.map(|grace_period| {
-        format!(
+        let detail = format!(
             "{} transactions are still prepared at node {}, {} s after the load, although every node is healthy",
             stuck.prepared_count,
             stuck.node,
             grace_period.as_secs()
-        )
+        );
+        (Failure::Violated, detail)
     })
 }
 

@@ -10,8 +10,11 @@ use bench::{
     baseline::Baseline,
     load::Breakdown,
     recorder::Counts,
-    report::{environment::cores, model},
-    verdict::{Evidence, judge, missed_rate, nothing_done, overloaded},
+    report::{
+        environment::cores,
+        model::{self, DefectKind},
+    },
+    verdict::{RunEvidence, missed_rate, nothing_done, overloaded},
 };
 use consensus_core::Contract;
 
@@ -43,7 +46,7 @@ impl Observations {
         records: &ClientRecords,
         counts: &Counts,
         is_livelocked: bool,
-    ) -> Vec<String> {
+    ) -> Vec<(DefectKind, String)> {
         let mut reasons = self.missed_faults.clone();
         if let Some(check) = self
             .check
@@ -63,18 +66,23 @@ impl Observations {
                 plan.workload.payload
             ));
         }
+        let mut defects: Vec<_> = reasons
+            .into_iter()
+            .map(|reason| (DefectKind::Measurement, reason))
+            .collect();
         if is_livelocked {
             // The lack of progress is the result.
         } else if let Some(reason) = nothing_done(counts) {
-            reasons.push(match &self.top_rejection_reason {
+            let reason = match &self.top_rejection_reason {
                 Some(cause) => format!("{reason}; most often: {cause}"),
                 None => reason,
-            });
+            };
+            defects.push((DefectKind::NoProgress, reason));
         } else if plan.rate.is_some() && plan.faults.faults.is_empty() {
             // With faults, timeouts are explained by the outage.
-            reasons.extend(overloaded(counts));
+            defects.extend(overloaded(counts).map(|reason| (DefectKind::Overloaded, reason)));
         }
-        reasons
+        defects
     }
 }
 
@@ -88,7 +96,7 @@ pub(super) fn build_run_report(
 ) -> model::Run {
     let measured = records.recorder().measured();
     let seconds = plan.window.measured.as_secs_f64();
-    let mut evidence = Evidence::of(&measured, plan.clients, plan.rate);
+    let mut evidence = RunEvidence::of(&measured, plan.clients, plan.rate);
     let rate_shortfall = plan.rate.and_then(|_| missed_rate(&measured, seconds));
     // With faults, operations pile up during the outage.
     let is_fault_free = plan.faults.faults.is_empty();
@@ -99,7 +107,8 @@ pub(super) fn build_run_report(
         .is_local()
         .then(|| (u32::from(plan.process_count()) + 1, cores()));
     evidence.check.clone_from(&observations.check);
-    let mut verdict = judge(&evidence);
+    let mut run = settings_only_run(plan, observations.contract);
+    run.judge(&evidence);
     let completed = (measured.throughput_ops * seconds).round() as u64;
     let contention = Contention {
         completed,
@@ -114,9 +123,12 @@ pub(super) fn build_run_report(
     };
     let livelock = contention.describe_livelock(plan.window.measured, plan.window.timeout);
     let livelock = livelock.filter(|_| is_fault_free);
-    for reason in observations.invalidity_reasons(plan, records, &counts, livelock.is_some()) {
-        verdict.refuse(reason);
+    for (kind, reason) in
+        observations.invalidity_reasons(plan, records, &counts, livelock.is_some())
+    {
+        run.invalidate(kind, reason);
     }
+    let verdict = &mut run.verdict;
     let livelocked = livelock.is_some();
     verdict.reasons.extend(livelock);
     if let Some(timeout) = plan
@@ -171,7 +183,6 @@ pub(super) fn build_run_report(
             "delayed: operations wait {delay:?} to be batched with those of other clients"
         ));
     }
-    let mut run = settings_only_run(plan, observations.contract, verdict);
     run.set_figures(measured);
     run.faults = with_planned_times(plan, observations.faults);
     run.check = observations.check;
@@ -256,15 +267,13 @@ fn with_planned_times(plan: &Plan, mut faults: Vec<model::FaultReport>) -> Vec<m
 /// The report of an aborted run. Without it the other runs would be ranked as if this one had never
 /// been requested.
 pub(super) fn aborted_run(plan: &Plan, contract: Contract, reason: &str) -> model::Run {
-    let verdict = model::Verdict {
-        valid: false,
-        reasons: vec![format!("broke off: {reason}")],
-    };
-    settings_only_run(plan, contract, verdict)
+    let mut run = settings_only_run(plan, contract);
+    run.invalidate(DefectKind::Measurement, format!("broke off: {reason}"));
+    run
 }
 
 /// A report with only the settings of a run.
-fn settings_only_run(plan: &Plan, contract: Contract, verdict: model::Verdict) -> model::Run {
+fn settings_only_run(plan: &Plan, contract: Contract) -> model::Run {
     let mut run = model::Run::default();
     run.algorithm = plan.name.clone();
     run.nodes = plan.process_count().into();
@@ -298,7 +307,6 @@ fn settings_only_run(plan: &Plan, contract: Contract, verdict: model::Verdict) -
     run.split = plan.split();
     run.seconds = plan.window.measured.as_secs_f64();
     run.faults = with_planned_times(plan, plan.faults.reports());
-    run.verdict = verdict;
     run.options.clone_from(&plan.options);
     run.regions = plan.links.region_names().to_vec();
     run.swept.clone_from(&plan.swept_settings);

@@ -140,7 +140,7 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     };
     let mut run = build_run_report(plan, &records, observations, &costs_before, &costs_after);
     if let Some(disconnection) = disconnection {
-        run.verdict.refuse(disconnection);
+        run.invalidate(model::DefectKind::Disconnected, disconnection);
     }
     run.verdict
         .reasons

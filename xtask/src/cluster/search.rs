@@ -9,7 +9,7 @@ use super::{
 use crate::exit_status::one_line;
 use bench::{
     recorder::Window,
-    report::model::{Run, Search, SearchStep},
+    report::model::{DefectKind, Failure, Run, Search, SearchStep},
 };
 use consensus_core::Contract;
 use std::time::Duration;
@@ -152,13 +152,11 @@ async fn search(
 ) -> SearchOutcome {
     let mut outcome = SearchOutcome {
         runs: Vec::new(),
-        search: Search {
-            algorithm: plan.variant(),
-            repetition: plan.repetition,
-            bound_us: u64::try_from(p99_bound.as_micros()).unwrap_or(u64::MAX),
-            rate: None,
-            steps: Vec::new(),
-        },
+        search: Search::new(
+            plan.variant(),
+            plan.repetition,
+            u64::try_from(p99_bound.as_micros()).unwrap_or(u64::MAX),
+        ),
         error: None,
     };
     let SearchOutcome { runs, search, .. } = &mut outcome;
@@ -299,51 +297,42 @@ fn step_window(window: Window) -> Window {
 /// Whether a run held its rate.
 fn evaluate_step(run: &Run, rate: f64, bound_us: u64) -> SearchStep {
     let p99_us = run.latency_us.p99;
-    let reason = if !run.verdict.valid {
-        main_invalid_reason(run)
-    } else if run.failed + run.timeouts > 0 {
-        format!("{} operations were not done", run.failed + run.timeouts)
+    let violated = |reason: String| Some((Failure::Violated, reason));
+    let incomplete = run.failed + run.timeouts;
+    let failure = if !run.verdict.valid {
+        Some(invalid_run_failure(run))
+    } else if incomplete > 0 {
+        violated(format!("{incomplete} operations were not done"))
     } else if run.aborted as f64 > ABORT_FRACTION_MAX * (run.operations + run.aborted) as f64 {
-        format!("{} transactions were aborted", run.aborted)
+        violated(format!("{} transactions were aborted", run.aborted))
     } else if p99_us > bound_us {
-        format!("p99 is {p99_us} µs")
+        violated(format!("p99 is {p99_us} µs"))
     } else {
-        String::new()
+        None
     };
     // If the nodes respond well within the bound, they might hold this rate with more in flight.
-    let reason = match too_few_clients_warning(run) {
-        Some(too_few) if !reason.is_empty() && 2 * run.service_us.p50 <= bound_us => too_few,
-        _ => reason,
+    let failure = match too_few_clients_warning(run) {
+        Some(too_few) if failure.is_some() && 2 * run.service_us.p50 <= bound_us => {
+            Some((Failure::Inconclusive, too_few))
+        }
+        _ => failure,
     };
-    SearchStep {
-        rate,
-        throughput_ops: run.throughput_ops,
-        p99_us,
-        held: reason.is_empty(),
-        why: reason,
-    }
+    SearchStep::new(run, rate, failure)
 }
 
-/// Prefixes of the reasons why a run is invalid, root causes first. Disconnected nodes and starved
-/// clients also miss the rate, and the counts of an overloaded system do not add up.
-const REASON_PRIORITY: [&str; 6] = [
-    "not ",
-    "parted: ",
-    "starved: ",
-    "nothing was done: ",
-    "overloaded: ",
-    "rate: ",
-];
-
-/// The main reason why a run is invalid.
-fn main_invalid_reason(run: &Run) -> String {
-    let reasons = || run.verdict.reasons.iter();
-    let find = |prefix: &&str| reasons().find(|reason| reason.starts_with(*prefix));
-    let cause = REASON_PRIORITY
-        .iter()
-        .find_map(find)
-        .or_else(|| reasons().next());
-    cause.map_or_else(|| "invalid".to_owned(), Clone::clone)
+/// Whether the system or the measurement made a run invalid, and the main reason.
+fn invalid_run_failure(run: &Run) -> (Failure, String) {
+    let Some(defect) = &run.defect else {
+        return (Failure::Violated, "invalid".to_owned());
+    };
+    let failure = match defect.kind {
+        DefectKind::Unsafe
+        | DefectKind::NoProgress
+        | DefectKind::Overloaded
+        | DefectKind::MissedRate => Failure::Violated,
+        _ => Failure::Inconclusive,
+    };
+    (failure, defect.reason.clone())
 }
 
 #[cfg(test)]
@@ -440,10 +429,11 @@ mod tests {
                 let mut run = valid_run();
                 (run.rate, run.latency_us.p99) = (plan.rate, 900);
                 if plan.rate.is_some_and(|rate| rate > limit) {
-                    run.verdict.valid = false;
-                    run.verdict.reasons = ["rate: 1 of 2", "starved: free clients sent late"]
-                        .map(str::to_owned)
-                        .to_vec();
+                    run.invalidate(
+                        DefectKind::Starved,
+                        "starved: free clients sent late".into(),
+                    );
+                    run.invalidate(DefectKind::MissedRate, "rate: 1 of 2".into());
                 }
                 Ok(run)
             };
@@ -625,12 +615,11 @@ mod tests {
             evaluate_step(&run, 100.0, 10_000).why,
             "300 transactions were aborted"
         );
-        run.verdict.valid = false;
-        run.verdict.reasons = vec!["rate: too slow".to_owned()];
+        run.invalidate(DefectKind::MissedRate, "rate: too slow".to_owned());
         assert_eq!(evaluate_step(&run, 100.0, 10_000).why, "rate: too slow");
         // A disconnected cluster gives no evidence about the system at this rate.
         let disconnection = "parted: node 1 is alone";
-        run.verdict.reasons.push(disconnection.to_owned());
+        run.invalidate(DefectKind::Disconnected, disconnection.to_owned());
         let step = evaluate_step(&run, 100.0, 10_000);
         assert!(step.why == disconnection && !step.is_measured(), "{step:?}");
     }

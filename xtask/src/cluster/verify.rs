@@ -1,7 +1,7 @@
 //! Linearizability and serializability checks of the clients' history.
 
 use super::load::ClientRecords;
-use bench::report::model::{CheckReport, Latency, PerOperation, Run, Stages};
+use bench::report::model::{CheckReport, Failure, Latency, PerOperation, Run, Stages};
 use consensus_core::check::{linearizable, serializable};
 
 /// Checks a history of key-value operations. None when none was recorded. `unchecked_reason` says which reads are missing from
@@ -18,17 +18,14 @@ pub(crate) fn check_linearizable(
             .and_then(|report| linearizable::check_versions(history).map(|()| report))
             .map_err(|error| error.to_string()),
     };
-    let (operations, ok, detail) = match (verdict, unchecked_reason) {
-        (Err(violation), _) => (history.len(), false, violation),
-        (Ok(report), Some(unchecked_reason)) => (report.operations, false, unchecked_reason),
-        (Ok(report), None) => (report.operations, true, String::new()),
+    let (operations, failure) = match verdict {
+        Err(violation) => (history.len(), Some((Failure::Violated, violation))),
+        Ok(report) => (
+            report.operations,
+            unchecked_reason.map(|reason| (Failure::Inconclusive, reason)),
+        ),
     };
-    Some(CheckReport {
-        kind: "linearizable".to_owned(),
-        operations: operations as u64,
-        ok,
-        detail,
-    })
+    Some(CheckReport::new("linearizable", operations as u64, failure))
 }
 
 /// Checks a history of transactions on shards for strict serializability. None when none was recorded. `unchecked_reason` says
@@ -38,16 +35,15 @@ pub(crate) fn check_serializable(
     unchecked_reason: Option<String>,
 ) -> Option<CheckReport> {
     let history = records.transactions()?;
-    let violation = serializable::check(history).err();
-    let detail = violation
-        .map(|violation| violation.to_string())
-        .or(unchecked_reason);
-    Some(CheckReport {
-        kind: "strictly serializable".to_owned(),
-        operations: history.len() as u64,
-        ok: detail.is_none(),
-        detail: detail.unwrap_or_default(),
-    })
+    let failure = match serializable::check(history) {
+        Err(violation) => Some((Failure::Violated, violation.to_string())),
+        Ok(_) => unchecked_reason.map(|reason| (Failure::Inconclusive, reason)),
+    };
+    Some(CheckReport::new(
+        "strictly serializable",
+        history.len() as u64,
+        failure,
+    ))
 }
 
 /// Removes the figures of a run that violated its guarantee, because the speed of wrong results is

@@ -2,7 +2,7 @@ mod error_rates;
 
 use super::*;
 use crate::report::model::{
-    CheckReport, FaultReport, Latency, Loop, Search, SearchStep, TimelinePoint,
+    CheckReport, Failure, FaultReport, Latency, Loop, Search, SearchStep, TimelinePoint,
 };
 use rand_distr::{Distribution, LogNormal};
 use rand_pcg::Pcg64;
@@ -209,6 +209,7 @@ fn new_safety_violation_fails_even_if_the_earlier_run_was_invalid() {
         kind: "linearizable".into(),
         operations: 9,
         ok: false,
+        failure: Some(Failure::Violated),
         detail: "a stale read".into(),
     });
     let messages = Diff::invalidated(&invalid, &broken);
@@ -225,6 +226,7 @@ fn new_safety_violation_fails_even_if_the_earlier_run_was_invalid() {
     let run = &mut unchecked.runs[0];
     run.verdict.reasons = vec!["unchecked: node 2 is silent".into()];
     if let Some(check) = &mut run.check {
+        check.failure = Some(Failure::Inconclusive);
         check.detail = "unchecked: node 2 is silent".into();
     }
     let messages = Diff::invalidated(&report(1, 1.0, 0.02, 1), &unchecked);
@@ -370,6 +372,10 @@ fn search_report(rates: &[Option<f64>], reason: &str) -> Report {
             throughput_ops: 100.0,
             p99_us: 12_000,
             held: false,
+            failure: Some(match reason {
+                STARVED_REASON => Failure::Inconclusive,
+                _ => Failure::Violated,
+            }),
             why: reason.into(),
         }],
     };
@@ -386,13 +392,13 @@ fn starved_attempt_does_not_hide_a_proven_regression() {
     let verdicts = |before: &Report, after: &Report| search_verdicts(before, after).0;
     let five_searches = |rate| search_report(&[Some(rate); 5], SLOW_REASON);
     let mut slower = five_searches(3_000.0);
-    slower.searches[4].steps[0].why = STARVED_REASON.into();
+    slower.searches[4].steps[0].failure = Some(Failure::Inconclusive);
     assert_eq!(verdicts(&five_searches(5_000.0), &slower), [Call::Worse]);
 
     let single_search = |rate| search_report(&[Some(rate)], SLOW_REASON);
     let mut slower = single_search(950.0);
     let mut starved = slower.searches[0].steps[0].clone();
-    (starved.rate, starved.why) = (1_000.0, STARVED_REASON.into());
+    (starved.rate, starved.failure) = (1_000.0, Some(Failure::Inconclusive));
     slower.searches[0].steps[0].rate = 1_050.0;
     slower.searches[0].steps.push(starved);
     assert_eq!(verdicts(&single_search(5_000.0), &slower), [Call::Worse]);

@@ -11,24 +11,24 @@ use crate::report::{
 };
 use maud::{Markup, html};
 
-/// A column's title, whether a group needs it, and its cell.
-type Column = (
-    &'static str,
-    fn(&RunGroup<'_>) -> bool,
-    fn(&RunGroup<'_>) -> String,
-);
+/// A column's title, whether the groups need it, and its cell.
+type Column = (&'static str, IsShown, fn(&RunGroup<'_>) -> String);
 
-const ALWAYS: fn(&RunGroup<'_>) -> bool = |_| true;
-const HAS_FAULTS: fn(&RunGroup<'_>) -> bool = |group| !group.first().faults.is_empty();
-const HAS_READS: fn(&RunGroup<'_>) -> bool = |group| group.has_reads();
-const IS_CONTENDED: fn(&RunGroup<'_>) -> bool = |group| group.is_contended();
+type IsShown = fn(&[RunGroup<'_>]) -> bool;
+
+const ALWAYS: IsShown = |_| true;
+const HAS_FAULTS: IsShown = |groups| groups.iter().any(|group| !group.first().faults.is_empty());
+const HAS_READS: IsShown = |groups| groups.iter().any(RunGroup::has_reads);
+/// Percentiles over reads and writes together describe neither.
+const HAS_NO_READS: IsShown = |groups| !HAS_READS(groups);
+const IS_CONTENDED: IsShown = |groups| groups.iter().any(RunGroup::is_contended);
 
 const COLUMNS: [Column; 14] = [
     ("outage", HAS_FAULTS, summary::format_outages),
-    ("p50", ALWAYS, |g| {
+    ("p50", HAS_NO_READS, |g| {
         g.percentile(0.5, |run| Some(run.latency_us), |l| l.p50)
     }),
-    ("p99", ALWAYS, |g| {
+    ("p99", HAS_NO_READS, |g| {
         g.percentile(0.99, |run| Some(run.latency_us), |l| l.p99)
     }),
     ("read p50", HAS_READS, |g| {
@@ -101,11 +101,7 @@ fn unbreakable_figure(figure: &str) -> Markup {
 }
 
 pub(super) fn comparison(groups: &[RunGroup<'_>]) -> Markup {
-    let has_reads = groups.iter().any(RunGroup::has_reads);
-    // Percentiles over reads and writes together describe neither.
-    let is_shown = |(title, is_needed, _): &&Column| {
-        groups.iter().any(is_needed) && !(has_reads && title.starts_with('p'))
-    };
+    let is_shown = |(_, is_needed, _): &&Column| is_needed(groups);
     let columns: Vec<_> = COLUMNS.iter().filter(is_shown).collect();
     let titles = columns.iter().map(|column| column.0);
     let titles = ["algorithm", "rank", "operations/s"]
@@ -165,7 +161,7 @@ pub(super) fn sites(groups: &[RunGroup<'_>]) -> Option<Markup> {
         ["algorithm"].into_iter().chain(titles),
         0,
     );
-    let is_median = |column: &&sites::Column| column.title.ends_with("p50");
+    let is_median = |column: &&sites::Column| column.statistic == sites::Statistic::Median;
     let medians = columns.iter().filter(is_median);
     let medians = medians.flat_map(|column| rows.iter().map(|(_, row)| column.value(row)));
     let max_median = medians.fold(0.0, f64::max);
@@ -184,7 +180,7 @@ pub(super) fn sites(groups: &[RunGroup<'_>]) -> Option<Markup> {
     }
     let has_prediction = columns
         .iter()
-        .any(|column| column.title.ends_with("predicted"));
+        .any(|column| column.statistic == sites::Statistic::Predicted);
     (!columns.is_empty()).then(|| html! {
         (grid.finish())
         @if has_prediction { p.faint {

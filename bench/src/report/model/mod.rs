@@ -18,7 +18,7 @@ pub use load::Load;
 pub use run::Run;
 pub use search::{Search, SearchStep};
 pub use settings::{Durability, Loop, Setting, Split};
-pub use verdict::{CheckReport, Verdict};
+pub use verdict::{CheckReport, Defect, DefectKind, Failure, Verdict};
 
 use serde::{Deserialize, Serialize};
 
@@ -172,6 +172,7 @@ mod tests {
                 throughput_ops: f64::NAN,
                 p99_us: 0,
                 held: false,
+                failure: Some(Failure::Violated),
                 why: "not linearizable: a stale read".into(),
             }],
         }];

@@ -1,11 +1,14 @@
 //! One run: its settings and its results.
 
 use super::{
-    BestLeader, CheckReport, Durability, FaultReport, Floor, Latency, Load, Loop, PerOperation,
-    Progress, Setting, Site, Split, Stages, TimelinePoint, Verdict,
+    BestLeader, CheckReport, Defect, Durability, FaultReport, Floor, Latency, Load, Loop,
+    PerOperation, Progress, Setting, Site, Split, Stages, TimelinePoint, Verdict,
     settings::{deserialize_split, serialize_split},
 };
-use crate::{recorder::Measured, report::missing};
+use crate::{
+    recorder::Measured,
+    report::{missing, upgrade},
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -100,9 +103,13 @@ pub struct Run {
     /// Injected faults, in chronological order.
     pub faults: Vec<FaultReport>,
     /// Result of the history's checker; null when the history was not checked.
+    #[serde(default, deserialize_with = "upgrade::check")]
     pub check: Option<CheckReport>,
     /// Whether the figures are valid.
     pub verdict: Verdict,
+    /// The main reason why the run is invalid. Reports up to release 0.1.2 have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub defect: Option<Defect>,
     /// The number of cores that all nodes used together while idle. None if it was not measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_cores: Option<f64>,
@@ -199,6 +206,7 @@ impl Default for Run {
             faults: Vec::new(),
             check: None,
             verdict: Verdict::default(),
+            defect: None,
             idle_cores: None,
             in_flight: f64::NAN,
             floor: None,
