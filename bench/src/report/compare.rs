@@ -8,9 +8,9 @@ pub use crate::compat::compare::{Comparison, Difference};
 
 use super::{
     group::{RunGroup, groups, is_repetition},
+    labels::describe_setting,
     layout::Layout,
     model::{Report, Run},
-    table::describe_setting,
 };
 use crate::{
     baseline::Baseline,

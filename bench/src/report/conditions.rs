@@ -3,9 +3,9 @@
 
 use super::{
     group::RunGroup,
+    labels::durability_name,
     model::{Run, Setting},
     number::{count_with_noun, format_thousands},
-    table::durability_name,
 };
 
 /// One condition: the setting that can sweep it, if any, and its phrase.

@@ -5,8 +5,8 @@ use super::{
     conditions::sites_phrase,
     group::RunGroup,
     html::row_setting,
+    labels::{describe_operations, placement_of},
     model::{Loop, Run},
-    table::{describe_operations, placement_of},
 };
 
 /// The suffixes of the charts' file names.

@@ -15,12 +15,12 @@ use super::{
     conclusions,
     drawing::Charts,
     group::{RunGroup, groups},
+    labels::{distinct_title, runs_with_reason},
     model::{Environment, Report, Setting},
     number::format_thousands,
     search::search_results,
     study::{Answer, Experiment, LEGEND},
     sweep::{self, Sweep},
-    table::{distinct_title, runs_with_reason},
 };
 use consensus_core::sorted::SortedSet;
 use maud::{DOCTYPE, Markup, PreEscaped, html};

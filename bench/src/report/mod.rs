@@ -19,6 +19,7 @@ pub mod environment;
 mod group;
 pub mod html;
 mod join;
+mod labels;
 mod layout;
 pub(crate) mod missing;
 pub mod model;

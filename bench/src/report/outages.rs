@@ -3,9 +3,9 @@
 use super::{
     conditions::printable,
     group::{RunGroup, sorted},
+    labels::distinct_title,
     model::{FaultReport, InDoubt, Outage},
     summary,
-    table::distinct_title,
 };
 
 /// The columns of [`rows`]. The first three contain text.

@@ -4,10 +4,10 @@ use super::{Change, Diff, Direction, MIN_REPETITIONS, Subject, THROUGHPUT};
 use crate::{
     report::{
         group::{THROUGHPUT_SCATTER, is_repetition},
+        labels::placement_of,
         model::{Report, Run},
         number::{format_thousands, micros},
         search::{SearchResult, search_results},
-        table::placement_of,
     },
     statistics::{Estimate, median, student},
 };

@@ -4,10 +4,10 @@ use super::grid::{Grid, bar, row_label, text_cell};
 use crate::report::{
     conditions,
     group::{Family, RunGroup, cohorts, range_description, sorted},
+    labels::{describe_load, describe_setting, placement_of, rank_cell},
     model::Run,
     number::{decimals, micros},
     sites, summary,
-    table::{describe_load, describe_setting, placement_of, rank_cell},
 };
 use maud::{Markup, html};
 
@@ -174,7 +174,7 @@ pub(super) fn sites(groups: &[RunGroup<'_>]) -> Option<Markup> {
             }
         };
         let cells: Vec<_> = columns.iter().map(cell).collect();
-        let name = crate::report::table::distinct_title(groups, run);
+        let name = crate::report::labels::distinct_title(groups, run);
         grid.set_heading(&format!("Clients in {}", conditions::printable(&row.name)));
         grid.add_row(&row_label(run, &name), group.is_valid(), &cells);
     }

@@ -8,13 +8,13 @@ use super::{
 };
 use crate::report::{
     group::{RunGroup, sorted},
+    labels::distinct_title,
     missing::figure_or_nan,
     model::{Latency, Stages},
     number::{decimals, format_thousands, micros},
     outages,
     search::SearchResult,
     summary,
-    table::distinct_title,
 };
 use maud::{Markup, html};
 
