@@ -486,8 +486,17 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if !self.holds_requests() {
             self.batch_input_count += earlier_requests;
             for request in self.requests.drain(..) {
+                let received = super::space::received_snapshot::<A>(&request);
                 self.protocol
                     .handle(now, Input::Request(request), &mut self.effects);
+                // Raft ignores the snapshot of a deposed leader, and a Multi-Paxos leader ignores all.
+                if let Some((id, index)) = received
+                    && self.protocol.snapshot() != Some(id)
+                    && self.protocol.view().is_some_and(|log| log.commit < index)
+                    && let Some(snapshot_store) = &self.snapshot_store
+                {
+                    snapshot_store.mark_ignored(id);
+                }
             }
         }
         // Timers come after messages. After a pause, the protocol then sees the heartbeats that

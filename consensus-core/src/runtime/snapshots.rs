@@ -38,6 +38,13 @@ pub trait SnapshotKeeper: Send + Sync + 'static {
     /// Reports that a durable log record now refers to this snapshot, so older ones may be deleted.
     fn rests_on(&self, id: SnapshotId);
 
+    /// Reports that the protocol has handled one [`SnapshotReport::Received`] without adopting the
+    /// snapshot, although it is ahead of the log.
+    #[doc(hidden)]
+    fn mark_ignored(&self, id: SnapshotId) {
+        let _ = id;
+    }
+
     /// Deletes whatever is no longer needed, because the disk lacks room for the next snapshot. The
     /// log durably refers to `current_snapshot`, and is `committed` up to that index.
     #[doc(hidden)]

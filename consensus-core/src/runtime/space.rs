@@ -17,8 +17,11 @@ pub(super) use budget::SpaceBudget;
 
 use super::{pump::Pump, transport::Transport};
 use crate::{
-    Algorithm, Index, Input, Time, contract::replicated_log::SnapshotId, platform::NodeBug,
-    service::Compaction, storage::LogUsage,
+    Algorithm, Index, Input, Time,
+    contract::replicated_log::{Request, SnapshotId},
+    platform::NodeBug,
+    service::{Compaction, ContractTypes, Service},
+    storage::LogUsage,
 };
 use budget::{AMPLE_HEADROOM_BYTES, Balance, Claim};
 use core::{mem, time::Duration};
@@ -29,6 +32,18 @@ const PAUSED_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 const CHECK_INTERVAL_BYTES_MIN: u64 = 4 << 10;
 /// With default options, a log keeps up to this many segments without asking for their release.
 const IDLE_SEGMENTS: u64 = 5;
+
+/// The ID and the index of the snapshot whose arrival `request` reports, if any.
+#[inline]
+pub(super) fn received_snapshot<A: Algorithm>(request: &A::Request) -> Option<(SnapshotId, Index)> {
+    let ContractTypes::Log(cast, _) = <A::Service as Service<A>>::contract_types()? else {
+        return None;
+    };
+    match cast(request) {
+        Request::SnapshotReceived { manifest, .. } => Some((manifest.id, manifest.index)),
+        _ => None,
+    }
+}
 
 /// One group's state for reserving the disk space of its next compaction.
 #[derive(Debug, Default)]
@@ -79,14 +94,25 @@ impl SpaceGuard {
     }
 
     /// Whether a snapshot of up to `bytes` fits, and frees more than the remaining headroom.
-    fn is_snapshot_due(&self, bytes: u64, log_usage: LogUsage, balance: Balance) -> bool {
+    /// `log_range` returns the log's base and its commit index.
+    fn is_snapshot_due(
+        &self,
+        bytes: u64,
+        log_usage: LogUsage,
+        balance: Balance,
+        is_retry: bool,
+        log_range: impl FnOnce() -> Option<(Index, Index)>,
+    ) -> bool {
         let pinned_bytes = log_usage.allocated
             - self
                 .usage_at_compaction
                 .map_or(0, |previous| previous.allocated)
                 .max(log_usage.deleted);
-        pinned_bytes > balance.headroom.max(0) as u64
-            && balance.free_bytes >= bytes + log_usage.segment_bytes
+        let is_worthwhile = pinned_bytes > balance.headroom.max(0) as u64
+            && balance.free_bytes >= bytes + log_usage.segment_bytes;
+        // A retry does not trust the estimate: the state may have shrunk. But without a newer commit,
+        // the snapshot would only duplicate a received one, and take the room of the next.
+        (is_retry || is_worthwhile) && log_range().is_none_or(|(base, commit)| commit > base)
     }
 
     /// Whether to write the checkpoints of the shards hosted here, which take `state_bytes` bytes and make
@@ -211,16 +237,19 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             | Some(Compaction::Snapshot {
                 is_running: true, ..
             }) => false,
-            // A retry does not trust the estimate: the state may have shrunk.
             Some(Compaction::Snapshot {
                 state_bytes,
                 growth_bytes,
                 ..
             }) => {
-                (is_retry || guard.is_snapshot_due(state_bytes + growth_bytes, log_usage, balance))
-                // Without a newer commit, the snapshot would only duplicate a received one, and
-                // take the room of the next.
-                && self.protocol.view().is_none_or(|log| log.commit > log.base)
+                let log_range = || self.protocol.view().map(|log| (log.base, log.commit));
+                guard.is_snapshot_due(
+                    state_bytes + growth_bytes,
+                    log_usage,
+                    balance,
+                    is_retry,
+                    log_range,
+                )
             }
             Some(Compaction::Checkpoint {
                 state_bytes,
@@ -243,5 +272,34 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             self.protocol
                 .handle(now, Input::Reclaim(before), &mut self.effects);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retry_takes_no_snapshot_without_a_newer_commit() {
+        let balance = Balance {
+            free_bytes: 50,
+            headroom: -50,
+            is_paused: true,
+            is_filled_externally: false,
+            retries: 1,
+            group_count: 1,
+        };
+        let is_due = |commit| {
+            let log_range = || Some((Index(5), Index(commit)));
+            SpaceGuard::default().is_snapshot_due(
+                100,
+                LogUsage::default(),
+                balance,
+                true,
+                log_range,
+            )
+        };
+        assert!(!is_due(5));
+        assert!(is_due(6));
     }
 }

@@ -263,6 +263,37 @@ fn a_received_snapshot_is_deleted_once_the_log_has_overtaken_it() {
     assert_eq!(store.manifests(), [current]);
 }
 
+/// Regression: the snapshot of a deposed leader kept its space until the node restarted.
+#[test]
+fn a_received_snapshot_is_deleted_once_every_delivery_was_ignored() {
+    let disk = FaultyDisk::default();
+    let [current, received] = [5, 9].map(|index| store_snapshot(&disk, index));
+    let store = open_store(&disk);
+    for _ in 0..2 {
+        assert!(store.receive(&received).unwrap().is_none());
+    }
+    for remaining_files in [2, 1] {
+        store.mark_ignored(received.id);
+        store.retire_orphans(Some(current.id), Index(5)).unwrap();
+        assert_eq!(disk.paths().len(), remaining_files);
+    }
+    assert_eq!(store.manifests(), [current]);
+}
+
+#[test]
+fn an_ignored_snapshot_is_kept_until_another_one_arrives() {
+    let disk = FaultyDisk::default();
+    let [current, ignored] = [5, 9].map(|index| store_snapshot(&disk, index));
+    let store = open_store(&disk);
+    for _ in 0..2 {
+        assert!(store.receive(&ignored).unwrap().is_none());
+        store.mark_ignored(ignored.id);
+    }
+    let next = store_snapshot(&FaultyDisk::default(), 12);
+    assert!(store.receive(&next).unwrap().is_some());
+    assert_eq!(store.manifests(), [current]);
+}
+
 /// A full ZFS cannot delete files, and a file on a network share may be in use.
 #[test]
 fn a_file_that_cannot_be_deleted_stops_nothing_and_is_deleted_later() {

@@ -118,6 +118,9 @@ struct StoredSnapshot {
     /// False while only the header and the trailer have been read.
     is_verified: bool,
     origin: Origin,
+    /// How often the snapshot was received, less the times that the log has ignored it. A count is
+    /// needed because a second delivery may be on its way to the log when the first is ignored.
+    deliveries: u64,
     /// The file's size when it was last seen intact.
     size: Option<u64>,
     /// Held by every reader of the file.
@@ -125,6 +128,11 @@ struct StoredSnapshot {
 }
 
 impl StoredSnapshot {
+    /// Whether the log cannot adopt this snapshot unless it is received again.
+    fn is_ignored(&self) -> bool {
+        self.origin == Origin::Received && self.deliveries == 0
+    }
+
     /// Whether the file is corrupt or unreadable.
     fn is_damaged(&self) -> bool {
         self.manifest.as_ref().is_err_and(is_damage)
@@ -215,16 +223,19 @@ impl SnapshotStore {
     ) {
         let readers = Arc::default();
         let size = manifest_result.as_ref().ok().map(|manifest| manifest.size);
+        let mut snapshots = self.lock();
+        let earlier_deliveries = snapshots.get(&id).map_or(0, |stored| stored.deliveries);
         let stored = StoredSnapshot {
             path,
             index,
             manifest: manifest_result,
             is_verified,
             origin,
+            deliveries: earlier_deliveries + u64::from(origin == Origin::Received),
             size,
             readers,
         };
-        self.lock().insert(id, stored);
+        snapshots.insert(id, stored);
     }
 
     fn temp_path(&self, manifest: &Manifest, extension: &str) -> PathBuf {
@@ -282,7 +293,9 @@ impl SnapshotStore {
         let mut snapshots = self.lock();
         let stored = snapshots.get_mut(&id)?;
         stored.origin = stored.origin.max(origin);
-        stored.manifest.clone().ok()
+        let manifest = stored.manifest.clone().ok()?;
+        stored.deliveries += u64::from(origin == Origin::Received);
+        Some(manifest)
     }
 
     fn open_scanner(&self, path: &Path) -> Result<Scanner, SnapshotError> {
@@ -458,6 +471,8 @@ impl SnapshotStore {
         if self.claim_intact(manifest.id, Origin::Received).is_some() {
             return Ok(None);
         }
+        // An ignored snapshot may occupy the space of this one. A failed deletion is retried.
+        let _ = self.delete_unused(&mut self.lock(), |_, stored| stored.is_ignored());
         let path = self.temp_path(manifest, INCOMING_EXTENSION);
         let file = self.create(&path)?;
         Ok(Some(Incoming::new(manifest.clone(), file, path)))
@@ -499,6 +514,16 @@ impl SnapshotStore {
             self.delete_incomplete(&path);
         }
         result
+    }
+
+    /// Records that the log has not adopted a received snapshot that is ahead of it. Call this at
+    /// most once per delivery. The file stays until another snapshot arrives or space is short,
+    /// because the sender may offer it again.
+    #[doc(hidden)]
+    pub fn mark_ignored(&self, id: SnapshotId) {
+        if let Some(stored) = self.lock().get_mut(&id) {
+            stored.deliveries = stored.deliveries.saturating_sub(1);
+        }
     }
 
     /// Abandons a partially received snapshot.
@@ -602,7 +627,8 @@ impl SnapshotStore {
     /// are newer than `current`, which the log durably refers to, so only the next snapshot would
     /// retire them, and they may occupy its space. The same holds for a second snapshot at the
     /// index of `current`: a node may both take and receive one there, and the log keeps the first.
-    /// It also holds for a received snapshot that the log, `committed` that far, no longer needs.
+    /// It also holds for a received snapshot that the log, `committed` that far, no longer needs,
+    /// or that it has ignored.
     ///
     /// # Errors
     /// If a deletion fails. It is retried before the next snapshot is written.
@@ -612,7 +638,6 @@ impl SnapshotStore {
         current: Option<SnapshotId>,
         committed: Index,
     ) -> Result<(), SnapshotError> {
-        // The lock is held throughout, so that no writer reuses a name before its file is deleted.
         let mut snapshots = self.lock();
         let current_index = match current.map(|id| snapshots.get(&id)) {
             None => Index::ZERO,
@@ -620,19 +645,31 @@ impl SnapshotStore {
             // An orphan may be the only intact copy of the state.
             Some(_) => return Ok(()),
         };
-        let mut result = Ok(());
         // Only a snapshot of another kind can replace the current one at its index.
         let kind = |id: SnapshotId| (id.is_checkpoint(), id.is_self_contained());
-        snapshots.retain(|id, stored| {
+        self.delete_unused(&mut snapshots, |id, stored| {
             let is_duplicate = stored.index == current_index
                 && current.is_some_and(|current| current != *id && kind(current) == kind(*id));
             let is_unrecorded = stored.index > current_index
                 && match stored.origin {
                     Origin::Inherited => true,
-                    Origin::Received => stored.index <= committed,
+                    Origin::Received => stored.index <= committed || stored.is_ignored(),
                     Origin::Taken => false,
                 };
-            let is_orphan = (is_duplicate || is_unrecorded)
+            is_duplicate || is_unrecorded
+        })
+    }
+
+    /// Deletes the intact snapshots that match `is_unused` and have no reader. The caller holds the
+    /// lock throughout, so that no writer reuses a name before its file is deleted.
+    fn delete_unused(
+        &self,
+        snapshots: &mut SortedMap<SnapshotId, StoredSnapshot>,
+        is_unused: impl Fn(&SnapshotId, &StoredSnapshot) -> bool,
+    ) -> Result<(), SnapshotError> {
+        let mut result = Ok(());
+        snapshots.retain(|id, stored| {
+            let is_orphan = is_unused(id, stored)
                 && Arc::strong_count(&stored.readers) == 1
                 && stored.manifest.is_ok();
             if is_orphan

@@ -252,6 +252,14 @@ impl SnapshotKeeper for SnapshotKeeperAdapter {
         chunks.map(Chunks::new).map_err(|error| error.to_string())
     }
 
+    fn mark_ignored(&self, id: SnapshotId) {
+        if let Some(shared) = self.0.shared.upgrade() {
+            // The store is locked while it deletes files.
+            let store = Arc::clone(&self.0.store);
+            shared.spawn_blocking(move || store.mark_ignored(id));
+        }
+    }
+
     fn free_space(&self, current: Option<SnapshotId>, committed: Index) {
         let transfers = Arc::clone(&self.0);
         if let Some(shared) = transfers.shared.upgrade() {
