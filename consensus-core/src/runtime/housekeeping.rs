@@ -3,7 +3,7 @@
 use super::{
     pump::{Pump, ServicePlacement},
     snapshots::Position,
-    space::SpaceGuard,
+    space::{RewriteSchedule, SpaceGuard},
     transport::Transport,
 };
 use crate::{Algorithm, Input, Lsn, NodeId, Time, service::Compaction};
@@ -41,6 +41,7 @@ pub(super) struct Housekeeping {
     /// The protocol warning that was logged last.
     pub(super) last_warning: Option<String>,
     pub(super) space: SpaceGuard,
+    pub(super) rewrites: RewriteSchedule,
     /// When a snapshot was last requested.
     snapshot_requested_at: Option<Time>,
     /// The start of the current measurement of the write rate, and the bytes written by then.
@@ -115,18 +116,19 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         housekeeping.appended_bytes = self.record_writer.submitted_bytes;
         housekeeping.leader = self.protocol.leader();
         housekeeping.last_leader = housekeeping.leader.or(housekeeping.last_leader);
-        match self
+        let schedules_rewrites = self.schedules_rewrites();
+        let reclaim_request = self
             .record_writer
             .disk
-            .reclaim(self.record_writer.reports.group())
-        {
-            Some(before) => self.shorten_log(now, before),
+            .reclaim(self.record_writer.reports.group());
+        match reclaim_request {
+            Some(before) if !schedules_rewrites => self.shorten_log(now, before),
             // In a shared log, other groups may make the next snapshot due a moment later, so the
             // rate limit stays.
             None if !self.record_writer.disk.is_shared() => {
                 self.housekeeping.reset_snapshot_rate_limit()
             }
-            None => {}
+            _ => {}
         }
         if let Some(snapshot_store) = &self.snapshot_store {
             let (produced_position, completed_position) = self.output_positions();
@@ -138,7 +140,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 snapshot_store.rests_on(id);
             }
         }
-        self.reserve_compaction_space(now);
+        self.reserve_compaction_space(now, schedules_rewrites);
+        if schedules_rewrites {
+            self.continue_rewrite(now, reclaim_request);
+        }
         self.publish_status(now);
     }
 
@@ -163,7 +168,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     }
 
     /// Asks the protocol to release the records before `before`.
-    fn shorten_log(&mut self, now: Time, before: Lsn) {
+    pub(super) fn shorten_log(&mut self, now: Time, before: Lsn) {
         let covers_all_records = before > self.effects.last();
         self.protocol
             .handle(now, Input::Reclaim(before), &mut self.effects);

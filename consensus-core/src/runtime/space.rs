@@ -6,18 +6,20 @@
 //!
 //! 1. a group compacts early, once that frees more than the remaining headroom;
 //! 2. without headroom, writes are rejected as busy until a compaction has made room;
-//! 3. one segment later, a follower stops reading its leader's entries;
+//! 3. one segment later, a follower stops reading its leader's entries, and an acceptor its peers;
 //! 4. if no compaction makes progress, the disk counts as full, and a leader hands over.
 //!
 //! All of this runs with the housekeeping. With ample headroom, a call only reads two flags.
 
 mod budget;
+mod rewrite;
 
 pub(super) use budget::SpaceBudget;
+pub(super) use rewrite::RewriteSchedule;
 
 use super::{pump::Pump, transport::Transport};
 use crate::{
-    Algorithm, Index, Input, Time,
+    Algorithm, Contract, Index, Input, Time,
     contract::replicated_log::{Request, SnapshotId},
     platform::NodeBug,
     service::{Compaction, ContractTypes, Service},
@@ -156,7 +158,7 @@ impl SpaceGuard {
 
 impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// Updates this group's claim, and compacts or pauses if the headroom requires it.
-    pub(super) fn reserve_compaction_space(&mut self, now: Time) {
+    pub(super) fn reserve_compaction_space(&mut self, now: Time, schedules_rewrites: bool) {
         let (disk, reports) = (&self.record_writer.disk, &self.record_writer.reports);
         let Some(log_usage) = disk.usage().filter(|_| !NodeBug::LateSnapshot.is_planted()) else {
             return;
@@ -185,6 +187,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 permanent_bytes,
             }
         });
+        let rewrites = &mut self.housekeeping.rewrites;
+        let claim = claim.or_else(|| {
+            schedules_rewrites.then(|| rewrites.claim(log_usage, disk.backlog() as u64))
+        });
         let balance = reports
             .budget()
             .update(reports.group(), claim, log_usage, &|| disk.free());
@@ -203,13 +209,17 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         guard.check_interval_bytes = (balance.headroom < AMPLE_HEADROOM_BYTES)
             .then_some(headroom_share.max(CHECK_INTERVAL_BYTES_MIN));
         // A shard's checkpoint arrives in log messages, and an election may need them too.
-        guard.pauses_log_messages = balance.is_paused
-            && balance.headroom < -(log_usage.segment_bytes as i64)
-            && matches!(compaction, Some(Compaction::Snapshot { .. }))
+        let is_follower = matches!(compaction, Some(Compaction::Snapshot { .. }))
             && self
                 .protocol
                 .leader()
                 .is_some_and(|leader| leader != self.outbound.node);
+        // A participant in atomic commit keeps reading: it needs the outcomes, and classic 3PC would
+        // take the silence for a crash and decide alone.
+        let is_acceptor = schedules_rewrites && matches!(A::CONTRACT, Contract::Register);
+        guard.pauses_log_messages = balance.is_paused
+            && balance.headroom < -(log_usage.segment_bytes as i64)
+            && (is_follower || is_acceptor);
         if reports.budget().is_exhausted() {
             reports.notify_full();
         } else if balance.is_paused {
@@ -222,6 +232,9 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         }
         let is_retry = mem::replace(&mut guard.retries, balance.retries) != balance.retries
             && balance.is_paused;
+        if schedules_rewrites {
+            rewrites.begin_if_due(self.effects.last(), log_usage, balance, is_retry);
+        }
         let is_newly_filled = !mem::replace(
             &mut guard.was_filled_externally,
             balance.is_filled_externally,

@@ -55,6 +55,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         // durable.
         if let Some(before) = self.outbound.release_before.take() {
             invariants::check_release(before, self.gate.durable());
+            self.housekeeping.rewrites.on_release(before);
             self.record_writer
                 .disk
                 .release(self.record_writer.reports.group(), before);

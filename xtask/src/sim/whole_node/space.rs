@@ -127,7 +127,7 @@ pub(super) async fn check_small_volumes(
             round + 1
         ));
     }
-    if cluster.has_logs() && cluster.one_in(2) {
+    if cluster.one_in(2) {
         if small_cluster.write(keys..keys_max).await.is_ok() {
             return Err(violation(
                 ROOM_FOR_COMPACTION,

@@ -1,0 +1,213 @@
+//! Keeps room for protocols without snapshots: Paxos, and unreplicated 2PC and 3PC.
+//!
+//! They compact in *passes*. A pass appends a copy of every live record before some LSN, and releases
+//! the old records only at its end, so a pass that does not fit blocks the log. The protocols do not
+//! count their live bytes. The log's length is an upper bound, and is claimed instead.
+
+use super::budget::{Balance, Claim};
+use crate::{
+    Algorithm, Contract, Lsn, Time, Wire as _,
+    platform::NodeBug,
+    runtime::{pump::Pump, transport::Transport},
+    storage::LogUsage,
+    wire::Splices,
+};
+use alloc::vec::Vec;
+use core::mem;
+
+#[derive(Clone, Copy, Debug)]
+struct Pass {
+    before: Lsn,
+    /// All copies are written, and the release waits until they are durable.
+    is_written: bool,
+}
+
+/// Schedules the passes of one group. A *full* pass covers the whole log, whereas the passes that
+/// the disk requests spare the newest segments.
+#[derive(Debug, Default)]
+pub(in crate::runtime) struct RewriteSchedule {
+    pass: Option<Pass>,
+    /// The newest release that the disk has been given.
+    released_before: Lsn,
+    /// The bytes of the copies whose originals have not been deleted yet.
+    duplicate_bytes: u64,
+    /// The last value of [`LogUsage::deleted`].
+    deleted_bytes: u64,
+    /// The log's last LSN if only copies had been written since the last full pass began.
+    compacted_lsn: Lsn,
+    /// The same for [`LogUsage::allocated`].
+    compacted_bytes: u64,
+}
+
+impl RewriteSchedule {
+    /// The space for a copy of the log, to which `backlog_bytes` are about to be added.
+    pub(super) fn claim(&mut self, log_usage: LogUsage, backlog_bytes: u64) -> Claim {
+        let previously_deleted = mem::replace(&mut self.deleted_bytes, log_usage.deleted);
+        let freed_bytes = log_usage.deleted.saturating_sub(previously_deleted);
+        self.duplicate_bytes = self.duplicate_bytes.saturating_sub(freed_bytes);
+        // Neither a copy nor its original is copied again, so a pass leaves the headroom unchanged.
+        let uncopied_bytes =
+            (log_usage.length() + backlog_bytes).saturating_sub(2 * self.duplicate_bytes);
+        Claim {
+            temporary_bytes: 0,
+            permanent_bytes: uncopied_bytes + backlog_bytes,
+        }
+    }
+
+    /// Begins a full pass if it may free more than the remaining headroom. `last_lsn` ends the log.
+    pub(super) fn begin_if_due(
+        &mut self,
+        last_lsn: Lsn,
+        log_usage: LogUsage,
+        balance: Balance,
+        is_retry: bool,
+    ) {
+        let growth_bytes = log_usage
+            .allocated
+            .saturating_sub(self.compacted_bytes.max(log_usage.deleted));
+        let threshold = log_usage.segment_bytes.max(balance.headroom.max(0) as u64);
+        if (is_retry || growth_bytes > threshold)
+            && last_lsn > self.compacted_lsn
+            && self.pass.is_none()
+            && !balance.is_filled_externally
+        {
+            (self.compacted_lsn, self.compacted_bytes) = (last_lsn, log_usage.allocated);
+            self.pass = Some(Pass {
+                before: last_lsn.next(),
+                is_written: false,
+            });
+        }
+    }
+
+    /// The LSN to reclaim now, given the disk's `request`. A pass keeps its LSN to the end, because
+    /// a later one would include the copies.
+    fn next_step(&mut self, request: Option<Lsn>, last_lsn: Lsn) -> Option<Lsn> {
+        // A nearly full disk repeats its request even if the log holds only live records.
+        if self.pass.is_none() && last_lsn > self.compacted_lsn {
+            self.pass = request
+                .filter(|before| *before > self.released_before)
+                .map(|before| Pass {
+                    before,
+                    is_written: false,
+                });
+        }
+        self.pass
+            .filter(|pass| !pass.is_written)
+            .map(|pass| pass.before)
+    }
+
+    /// Accounts for the copies that one step has written, and for the protocol's `release`.
+    fn on_step(&mut self, record_count: u64, bytes: u64, release: Option<Lsn>) {
+        self.duplicate_bytes += bytes;
+        self.compacted_bytes += bytes;
+        self.compacted_lsn.0 += record_count;
+        if let Some(pass) = &mut self.pass {
+            pass.is_written = release >= Some(pass.before);
+        }
+    }
+
+    /// Ends the pass once the disk has its release. If the next pass began earlier, its copies
+    /// would precede the release that makes room for them.
+    pub(in crate::runtime) fn on_release(&mut self, before: Lsn) {
+        self.released_before = self.released_before.max(before);
+        self.pass = self.pass.filter(|pass| pass.before > before);
+    }
+}
+
+impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
+    /// Whether the [`RewriteSchedule`] applies. Protocols with rosters contain replicated logs, and
+    /// the length of a shared log says nothing about one group.
+    pub(in crate::runtime) fn schedules_rewrites(&self) -> bool {
+        let disk = &self.record_writer.disk;
+        !matches!(A::CONTRACT, Contract::ReplicatedLog)
+            && !A::HAS_ROSTERS
+            // A replica of a coordinator has a roster without `HAS_ROSTERS`.
+            && self.protocol.rosters().is_empty()
+            && !disk.is_shared()
+            && disk.usage().is_some()
+            && !NodeBug::LateSnapshot.is_planted()
+    }
+
+    /// Runs one step of the current pass, or of the pass that the disk asks for in `request`.
+    pub(in crate::runtime) fn continue_rewrite(&mut self, now: Time, request: Option<Lsn>) {
+        let last_lsn = self.effects.last();
+        let Some(before) = self.housekeeping.rewrites.next_step(request, last_lsn) else {
+            return;
+        };
+        let earlier_records = self.effects.records.len();
+        self.shorten_log(now, before);
+        let copies = &self.effects.records[earlier_records..];
+        let (mut buffer, mut splices, mut bytes) = (Vec::new(), Splices::default(), 0);
+        for record in copies {
+            buffer.clear();
+            record.encode_spliced(&mut buffer, &mut splices);
+            bytes += buffer.len();
+        }
+        self.housekeeping.rewrites.on_step(
+            copies.len() as u64,
+            (bytes + splices.bytes()) as u64,
+            self.effects.release_before,
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VOLUME_BYTES: u64 = 1_000;
+
+    /// Checks a log with one record per byte. Returns the headroom and the LSN to reclaim.
+    fn check(schedule: &mut RewriteSchedule, allocated: u64, deleted: u64) -> (i64, Option<Lsn>) {
+        let log_usage = LogUsage {
+            segment_bytes: 10,
+            allocated,
+            deleted,
+        };
+        let free_bytes = VOLUME_BYTES - log_usage.length();
+        let headroom = free_bytes as i64 - schedule.claim(log_usage, 0).permanent_bytes as i64;
+        let balance = Balance {
+            free_bytes,
+            headroom,
+            is_paused: headroom <= 0,
+            is_filled_externally: false,
+            retries: 0,
+            group_count: 1,
+        };
+        schedule.begin_if_due(Lsn(allocated), log_usage, balance, balance.is_paused);
+        (headroom, schedule.next_step(None, Lsn(allocated)))
+    }
+
+    #[test]
+    fn a_pass_begins_early_and_uses_its_own_claim() {
+        let mut schedule = RewriteSchedule::default();
+        assert_eq!(check(&mut schedule, 300, 0), (400, None));
+        assert_eq!(check(&mut schedule, 350, 0), (300, Some(Lsn(351))));
+        schedule.on_step(100, 100, None);
+        assert_eq!(check(&mut schedule, 450, 0), (300, Some(Lsn(351))));
+        schedule.on_step(100, 100, Some(Lsn(351)));
+        schedule.on_release(Lsn(351));
+        assert_eq!(check(&mut schedule, 550, 350), (600, None));
+    }
+
+    #[test]
+    fn a_log_of_live_records_is_rewritten_only_once() {
+        let mut schedule = RewriteSchedule::default();
+        assert_eq!(check(&mut schedule, 500, 0), (0, Some(Lsn(501))));
+        schedule.on_step(500, 500, Some(Lsn(501)));
+        schedule.on_release(Lsn(501));
+        assert_eq!(check(&mut schedule, 1_000, 500), (0, None));
+        assert_eq!(schedule.next_step(Some(Lsn(980)), Lsn(1_000)), None);
+    }
+
+    #[test]
+    fn the_next_pass_waits_for_the_release_of_the_previous_one() {
+        let mut schedule = RewriteSchedule::default();
+        assert_eq!(schedule.next_step(Some(Lsn(80)), Lsn(100)), Some(Lsn(80)));
+        schedule.on_step(50, 50, Some(Lsn(80)));
+        assert_eq!(check(&mut schedule, 500, 0).1, None);
+        schedule.on_release(Lsn(80));
+        assert_eq!(schedule.next_step(Some(Lsn(80)), Lsn(500)), None);
+        assert_eq!(check(&mut schedule, 500, 70).1, Some(Lsn(501)));
+    }
+}
