@@ -6,9 +6,9 @@
 
 use super::{CALL_BYTES, CHECKPOINT_BYTES, Item, Store};
 use crate::{Field as _, log::growth};
-use alloc::vec::Vec;
+use alloc::{collections::BTreeMap, vec::Vec};
 use bytes::Bytes;
-use core::ops::Bound;
+use core::ops::{Bound, Range};
 
 /// Room for the number of items, which precedes them but is known only at the end.
 const COUNT_BYTES: usize = 10;
@@ -16,12 +16,17 @@ const COUNT_BYTES: usize = 10;
 const BYTES_PER_COMMITTED_BYTE: usize = 32;
 /// A new leader logs this fraction of the usual interval before its first checkpoint.
 const PROBATION_DIVISOR: usize = 16;
+/// Values of this size share the checkpoint's memory. Each costs a lookup in the final step, so smaller
+/// ones would pause a large shard.
+const SHARED_VALUE_BYTES_MIN: usize = 2 << 10;
 
 /// A checkpoint that is partly encoded.
 #[derive(Clone, Debug)]
 pub(super) struct Encoder {
     buffer: Vec<u8>,
     item_count: u64,
+    /// The key of each large value, and the value's position in `buffer`.
+    large_values: Vec<(Bytes, Range<usize>)>,
     /// The greatest key that is encoded.
     cursor: Option<Bytes>,
     /// The store's `bytes_since_checkpoint` at the last step.
@@ -33,6 +38,12 @@ impl Encoder {
         key.put(&mut self.buffer);
         item.put(&mut self.buffer);
         self.item_count += 1;
+        let value_bytes = item.value.as_ref().map_or(0, Bytes::len);
+        if value_bytes >= SHARED_VALUE_BYTES_MIN {
+            let end = self.buffer.len();
+            self.large_values
+                .push((key.clone(), end - value_bytes..end));
+        }
     }
 
     /// Accounts for a committed write.
@@ -42,13 +53,26 @@ impl Encoder {
         }
     }
 
-    fn into_bytes(mut self) -> Bytes {
+    /// Returns the checkpoint. It stays in memory until the next one, so the large values of `items`
+    /// become slices of it, which frees their own buffers.
+    fn finish(mut self, items: &mut BTreeMap<Bytes, Item>) -> Bytes {
         let mut encoded_count = Vec::new();
         self.item_count.put(&mut encoded_count);
         let start = COUNT_BYTES - encoded_count.len();
         self.buffer[start..COUNT_BYTES].copy_from_slice(&encoded_count);
         self.buffer.shrink_to_fit();
-        Bytes::from(self.buffer).slice(start..)
+        let buffer = Bytes::from(self.buffer);
+        // A key's last occurrence is its current value. If that is small, no occurrence has its length.
+        for (key, position) in self.large_values {
+            if let Some(Item {
+                value: Some(value), ..
+            }) = items.get_mut(&key)
+                && value.len() == position.len()
+            {
+                *value = buffer.slice(position);
+            }
+        }
+        buffer.slice(start..)
     }
 }
 
@@ -98,6 +122,7 @@ impl Store {
             Encoder {
                 buffer,
                 item_count: 0,
+                large_values: Vec::new(),
                 cursor: None,
                 log_bytes_at_last_step: self.bytes_since_checkpoint,
             }
@@ -127,7 +152,7 @@ impl Store {
         if !self.applied.is_empty() {
             self.previously_applied = core::mem::take(&mut self.applied);
         }
-        let state = encoder.into_bytes();
+        let state = encoder.finish(&mut self.items);
         (
             self.bytes_since_checkpoint,
             self.postponed_until_bytes,

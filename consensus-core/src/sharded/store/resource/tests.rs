@@ -266,6 +266,23 @@ fn a_checkpoint_in_steps_restores_the_state_at_its_last_step() {
 }
 
 #[test]
+fn large_values_share_the_memory_of_the_checkpoint() {
+    let mut store = empty_store(1);
+    (1..=100).for_each(|sequence| put(&mut store, sequence, sequence, 4_000));
+    assert_eq!(store.encode_checkpoint(100_000), None);
+    // Encoded keys get a value of the same length, a longer one and a small one.
+    for (key, bytes) in [(1, 4_000), (2, 5_000), (3, 10)] {
+        put(&mut store, 100 + key, key, bytes);
+    }
+    let expected = store.items.clone();
+    let state = store.encode_checkpoint(usize::MAX).expect("the last step");
+    assert!(store.items == expected);
+    let values = store.items.values().filter_map(|item| item.value.as_ref());
+    let shared = values.filter(|value| state.as_ptr_range().contains(&value.as_ptr()));
+    assert_eq!(shared.count(), 99);
+}
+
+#[test]
 fn large_checkpoints_are_staggered_and_wait_for_a_stable_leader() {
     let mut store = empty_store(1);
     let mut sequences = 1..;
