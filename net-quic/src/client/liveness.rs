@@ -2,7 +2,11 @@
 //! acknowledges packets.
 
 use quinn::{Connection, VarInt};
-use std::{convert::Infallible, time::Duration};
+use std::{
+    convert::Infallible,
+    sync::atomic::{AtomicU8, Ordering::Relaxed},
+    time::Duration,
+};
 use tokio::{
     sync::{Notify, watch},
     time::sleep,
@@ -36,6 +40,8 @@ pub(super) enum Liveness {
 #[derive(Debug)]
 pub(super) struct Monitor {
     state: watch::Sender<Liveness>,
+    /// A copy of `state` that every call reads. The channel's lock would move between the callers' cores.
+    cached_state: AtomicU8,
     activity: Notify,
 }
 
@@ -44,6 +50,7 @@ impl Monitor {
     pub(super) fn new() -> Self {
         Self {
             state: watch::Sender::new(Liveness::Responsive),
+            cached_state: AtomicU8::new(Liveness::Responsive as u8),
             activity: Notify::new(),
         }
     }
@@ -54,11 +61,11 @@ impl Monitor {
     }
 
     pub(super) fn is_suspect(&self) -> bool {
-        *self.state.borrow() >= Liveness::Suspect
+        self.cached_state.load(Relaxed) >= Liveness::Suspect as u8
     }
 
     pub(super) fn is_silent(&self) -> bool {
-        *self.state.borrow() == Liveness::Silent
+        self.cached_state.load(Relaxed) == Liveness::Silent as u8
     }
 
     /// Keeps the connection monitored until its state satisfies `condition`.
@@ -70,6 +77,7 @@ impl Monitor {
     }
 
     fn set(&self, next: Liveness) {
+        self.cached_state.store(next as u8, Relaxed);
         self.state
             .send_if_modified(|state| std::mem::replace(state, next) != next);
     }
