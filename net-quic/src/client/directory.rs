@@ -7,7 +7,10 @@ use crate::transport::host_address::{AddressError, HostAddress};
 use consensus_core::{Epoch, GroupId, Index, NodeId, sorted::SortedMap};
 use std::{
     ops::RangeInclusive,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 use tokio::{
@@ -32,6 +35,8 @@ pub(crate) struct LeaderTracker {
     preferred: Mutex<Option<NodeId>>,
     /// The newest reported leader and its epoch.
     leadership: watch::Sender<(Epoch, Option<NodeId>)>,
+    /// Whether that epoch is above zero. Every call asks, so this avoids the channel's lock.
+    has_epoch: AtomicBool,
 }
 
 impl LeaderTracker {
@@ -48,6 +53,7 @@ impl LeaderTracker {
                 epoch > leadership.0 || (epoch == leadership.0 && leadership.1.is_none());
             if is_newer {
                 *leadership = (epoch, Some(leader));
+                self.has_epoch.store(epoch > Epoch::ZERO, Relaxed);
                 self.prefer(leader);
             }
             is_newer
@@ -82,6 +88,11 @@ impl LeaderTracker {
     /// The epoch of the newest known leader.
     pub(crate) fn epoch(&self) -> Epoch {
         self.leadership.borrow().0
+    }
+
+    /// Whether a leader with an epoch has been reported.
+    pub(crate) fn has_epoch(&self) -> bool {
+        self.has_epoch.load(Relaxed)
     }
 
     /// The newest reported leader.

@@ -22,7 +22,7 @@ use crate::transport::call::{self, BACKUPS_SINCE, ClientRequest, ClientResponse,
 use crate::transport::deadline;
 use bytes::Bytes;
 use consensus_core::{
-    ClientId, Epoch, GroupId, NodeId, Sequence,
+    ClientId, GroupId, NodeId, Sequence,
     runtime::Management,
     service::{Answer, Manage, Refusal},
 };
@@ -255,12 +255,12 @@ impl Client {
     }
 
     fn connection(&self, node: NodeId) -> Option<Arc<ClientConnection>> {
-        self.directory().node(node)?.connection()
+        self.directory().nodes().get(&node)?.connection()
     }
 
     /// Whether a node has reported a leader, which means that it will also report the next one.
     pub(crate) fn receives_leader_updates(&self) -> bool {
-        self.leader.epoch() > Epoch::ZERO
+        self.leader.has_epoch()
     }
 
     /// The round-trip time to the current node, or zero if there is no connection.

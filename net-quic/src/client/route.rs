@@ -107,6 +107,8 @@ struct PendingCall<'a> {
     node: NodeId,
     connection: &'a ClientConnection,
     sent_at: Instant,
+    /// The epoch of the newest leader that was known at `sent_at`.
+    known_epoch: Epoch,
     has_ended: bool,
 }
 
@@ -142,7 +144,7 @@ impl Client {
         let leader = &*self.leader;
         let mut node = self.first_target(resend_policy);
         while let Some(preferred) = node.filter(|_| now < deadline) {
-            let known_epoch = leader.epoch();
+            let mut known_epoch = leader.epoch();
             let connected = match self.usable_connection(preferred, resend_policy) {
                 Some(connection) => Ok((preferred, connection)),
                 None => {
@@ -156,7 +158,7 @@ impl Client {
                             continue;
                         }
                     };
-                    now = Instant::now();
+                    (now, known_epoch) = (Instant::now(), leader.epoch());
                     connected
                 }
             };
@@ -194,6 +196,7 @@ impl Client {
                 node: target,
                 connection: &connection,
                 sent_at,
+                known_epoch,
                 has_ended: false,
             };
             let result = self
@@ -384,7 +387,6 @@ impl Client {
         resend_policy: ResendPolicy,
     ) -> Result<Answer, CallError> {
         let (node, connection, sent_at) = (call.node, call.connection, call.sent_at);
-        let known_epoch = self.leader.epoch();
         let request = self.address_to_group(connection, node, request)?;
         let mut response = connection.send(request)?;
         let mut search_start = sent_at;
@@ -395,23 +397,16 @@ impl Client {
             }
             search_start += liveness::silence_period(connection.round_trip());
         }
-        Box::pin(self.await_late_response(
-            call,
-            response,
-            known_epoch,
-            search_start..deadline,
-            resend_policy,
-        ))
-        .await
+        Box::pin(self.await_late_response(call, response, search_start..deadline, resend_policy))
+            .await
     }
 
     /// Waits for a response that is overdue. During `search_window`, connects to other nodes so that they
-    /// can report a leader after the epoch `known_epoch`.
+    /// can report a leader after the call's `known_epoch`.
     async fn await_late_response(
         &self,
         call: &PendingCall<'_>,
         mut response: PendingResponse<'_>,
-        known_epoch: Epoch,
         search_window: Range<Instant>,
         resend_policy: ResendPolicy,
     ) -> Result<Answer, CallError> {
@@ -438,7 +433,7 @@ impl Client {
             };
             let next = tokio::select! {
                 biased;
-                next = self.leader.wait_for_other_leader(node, known_epoch) => next,
+                next = self.leader.wait_for_other_leader(node, call.known_epoch) => next,
                 next = misrouted => next,
             };
             self.leader.switch_preferred(node, next);
