@@ -28,6 +28,8 @@ pub struct Request {
     pub body: Bytes,
     /// The time limit, including all retries.
     pub timeout: Duration,
+    /// The end of that limit, as time since the start of the run.
+    pub(super) deadline: Duration,
 }
 
 /// The outcome of a request, and the response if one arrived.
@@ -185,9 +187,8 @@ impl<C: Caller> Load<C> {
         sequence: Sequence,
         body: Bytes,
     ) -> Response {
-        let timeout = self
-            .deadline(client, intended_start)
-            .saturating_sub(self.now());
+        let deadline = self.deadline(client, intended_start);
+        let timeout = deadline.saturating_sub(self.now());
         if timeout.is_zero() {
             return (Outcome::Timeout, None);
         }
@@ -196,6 +197,7 @@ impl<C: Caller> Load<C> {
             sequence,
             body,
             timeout,
+            deadline,
         };
         C::execute(self, client, request).await
     }

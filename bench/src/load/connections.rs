@@ -139,8 +139,8 @@ impl Caller for Connections {
     }
 
     async fn execute(load: &Load<Self>, client: &mut LoadClient, request: Request) -> Response {
-        let deadline = load.now() + request.timeout;
-        let response = match load.send(client, request, deadline).await {
+        let deadline = request.deadline;
+        let response = match load.send(client, request).await {
             Ok(result) => Answer::Done(result),
             Err(SessionError::Refused(refusal)) => Answer::Refused(refusal),
             Err(error) if error.is_unknown() => {
@@ -195,17 +195,13 @@ impl Load<Connections> {
 
     /// Sends a query without a session, or a command in the client's session, which it opens first
     /// if necessary.
-    async fn send(
-        &self,
-        client: &mut LoadClient,
-        request: Request,
-        deadline: Duration,
-    ) -> Result<Bytes, SessionError> {
+    async fn send(&self, client: &mut LoadClient, request: Request) -> Result<Bytes, SessionError> {
         let Request {
             group,
             sequence,
             body,
             mut timeout,
+            deadline,
         } = request;
         let group_client = self.group_client(client.number, group);
         if client.kind == Kind::Read && sequence != Sequence(0) {
