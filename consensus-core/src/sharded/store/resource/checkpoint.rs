@@ -16,6 +16,9 @@ const COUNT_BYTES: usize = 10;
 const BYTES_PER_COMMITTED_BYTE: usize = 32;
 /// A new leader logs this fraction of the usual interval before its first checkpoint.
 const PROBATION_DIVISOR: usize = 16;
+/// Every replica keeps its log in memory. So an interval above this length is only as long as the state,
+/// instead of the default multiple, although checkpoints then take more bandwidth.
+const LONG_INTERVAL_BYTES: usize = 64 << 20;
 /// Values of this size share the checkpoint's memory. Each costs a lookup in the final step, so smaller
 /// ones would pause a large shard.
 const SHARED_VALUE_BYTES_MIN: usize = 2 << 10;
@@ -93,7 +96,8 @@ impl Store {
         // A checkpoint frees only the log that later commits have made obsolete. While commits add
         // keys, it would be about as large as the log that it replaces.
         let (size, obsolete_bytes) = self.checkpoint_effect();
-        let mut interval = growth::default_log_bytes_before_rewrite(size);
+        let mut interval =
+            growth::default_log_bytes_before_rewrite(size).min(size.max(LONG_INTERVAL_BYTES));
         // A shard takes the most memory during a checkpoint, and evenly loaded shards would all
         // reach that point together. Staggering their first large checkpoints keeps them apart.
         if growth::default_log_bytes_before_rewrite(self.last_checkpoint_bytes) == 0 {
