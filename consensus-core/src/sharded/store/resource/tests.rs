@@ -139,6 +139,9 @@ fn a_stored_item_does_not_pin_its_source_buffer() {
     let state = store.checkpoint().expect("one is due");
     let mut restored = empty_store(usize::MAX);
     restored.restore(state.clone());
+    // A store shares its own latest checkpoint, and no other.
+    commit(&mut store, 3);
+    assert!(store.encode_checkpoint(usize::MAX).is_some());
     assert!(state.is_unique());
     assert_eq!(restored.read(&keys), store.read(&keys));
 }
