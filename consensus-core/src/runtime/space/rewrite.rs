@@ -37,6 +37,8 @@ pub(in crate::runtime) struct RewriteSchedule {
     compacted_lsn: Lsn,
     /// The same for [`LogUsage::allocated`].
     compacted_bytes: u64,
+    /// The bytes that the latest pass has copied: an estimate of the least that a full pass needs.
+    copied_bytes: u64,
 }
 
 impl RewriteSchedule {
@@ -54,7 +56,7 @@ impl RewriteSchedule {
         }
     }
 
-    /// Begins a full pass if it may free more than the remaining headroom. `last_lsn` ends the log.
+    /// Begins a full pass if it may fit, and may free more than the remaining headroom. `last_lsn` ends the log.
     pub(super) fn begin_if_due(
         &mut self,
         last_lsn: Lsn,
@@ -70,26 +72,31 @@ impl RewriteSchedule {
             && last_lsn > self.compacted_lsn
             && self.pass.is_none()
             && !balance.is_filled_externally
+            && balance.free_bytes >= self.copied_bytes
         {
             (self.compacted_lsn, self.compacted_bytes) = (last_lsn, log_usage.allocated);
-            self.pass = Some(Pass {
-                before: last_lsn.next(),
-                is_written: false,
-            });
+            self.begin(last_lsn.next());
         }
+    }
+
+    fn begin(&mut self, before: Lsn) {
+        self.copied_bytes = 0;
+        self.pass = Some(Pass {
+            before,
+            is_written: false,
+        });
     }
 
     /// The LSN to reclaim now, given the disk's `request`. A pass keeps its LSN to the end, because
     /// a later one would include the copies.
     fn next_step(&mut self, request: Option<Lsn>, last_lsn: Lsn) -> Option<Lsn> {
         // A nearly full disk repeats its request even if the log holds only live records.
-        if self.pass.is_none() && last_lsn > self.compacted_lsn {
-            self.pass = request
-                .filter(|before| *before > self.released_before)
-                .map(|before| Pass {
-                    before,
-                    is_written: false,
-                });
+        if self.pass.is_none()
+            && last_lsn > self.compacted_lsn
+            && let Some(before) = request
+            && before > self.released_before
+        {
+            self.begin(before);
         }
         self.pass
             .filter(|pass| !pass.is_written)
@@ -100,6 +107,7 @@ impl RewriteSchedule {
     fn on_step(&mut self, record_count: u64, bytes: u64, release: Option<Lsn>) {
         self.duplicate_bytes += bytes;
         self.compacted_bytes += bytes;
+        self.copied_bytes += bytes;
         self.compacted_lsn.0 += record_count;
         if let Some(pass) = &mut self.pass {
             pass.is_written = release >= Some(pass.before);
@@ -198,6 +206,16 @@ mod tests {
         schedule.on_release(Lsn(501));
         assert_eq!(check(&mut schedule, 1_000, 500), (0, None));
         assert_eq!(schedule.next_step(Some(Lsn(980)), Lsn(1_000)), None);
+    }
+
+    #[test]
+    fn no_early_pass_begins_without_room_for_the_live_records() {
+        let mut schedule = RewriteSchedule::default();
+        assert_eq!(check(&mut schedule, 400, 0).1, Some(Lsn(401)));
+        schedule.on_step(300, 300, Some(Lsn(401)));
+        schedule.on_release(Lsn(401));
+        assert_eq!(check(&mut schedule, 1_200, 400).1, None);
+        assert_eq!(check(&mut schedule, 1_200, 600).1, Some(Lsn(1_201)));
     }
 
     #[test]
