@@ -5,7 +5,7 @@ use super::{
     Answer, Call, CallId, Outbox, Refusal, Service,
     bank::{Bank, Resource, Votes},
     external::{Ask, Told},
-    in_doubt::OperatorRequests,
+    in_doubt::{OperatorRequests, is_listing},
     locks::LockPolicy,
     waiting::PendingCalls,
 };
@@ -192,6 +192,10 @@ where
 
     fn failure(&self) -> Option<&str> {
         self.bank.restore_failure()
+    }
+
+    fn only_reads(&self, call: &Call) -> bool {
+        is_listing(call)
     }
 
     fn call(&mut self, _now: Time, call: Call, out: &mut Outbox<P>) {

@@ -7,7 +7,7 @@
 use super::{
     Answer, Call, CallId, Outbox, Refusal, Service,
     atomic_commit::{REMEMBERS_NO_CALLS, abort_text},
-    in_doubt::OperatorRequests,
+    in_doubt::{OperatorRequests, is_listing},
     waiting::PendingCalls,
 };
 use crate::{
@@ -303,6 +303,10 @@ where
 
     fn failure(&self) -> Option<&str> {
         self.resource.restore_failure()
+    }
+
+    fn only_reads(&self, call: &Call) -> bool {
+        is_listing(call)
     }
 
     fn call(&mut self, _now: Time, call: Call, out: &mut Outbox<P>) {

@@ -2,7 +2,7 @@
 //! outcome, and heuristic decisions.
 
 use super::{
-    Answer, CallId, Outbox, Refusal,
+    Answer, Call, CallId, Outbox, Refusal,
     external::{Ask, Told},
     waiting::PendingCalls,
 };
@@ -10,8 +10,15 @@ use crate::{
     NodeId, Protocol, Token,
     contract::atomic_commit::{Outcome, Request, Transaction},
     kv::encode,
+    wire::Wire as _,
 };
 use alloc::{collections::BTreeMap, vec::Vec};
+
+/// Whether `call` lists the in-doubt transactions. An inquiry does not qualify, because its
+/// response may be a decision.
+pub(super) fn is_listing(call: &Call) -> bool {
+    matches!(Ask::decode(call.body.clone()), Ok(Ask::ListInDoubt {}))
+}
 
 #[derive(Debug)]
 pub(super) struct OperatorRequests {
@@ -114,5 +121,23 @@ impl OperatorRequests {
 
     pub(super) fn abandon(&mut self, id: CallId) {
         self.pending_decisions.retain(|_, call| *call != id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ClientId, Sequence};
+
+    #[test]
+    fn a_listing_needs_no_disk_space_but_a_transaction_does() {
+        let call = |request: Ask| Call {
+            id: CallId(1),
+            client: ClientId(0),
+            sequence: Sequence(1),
+            body: encode(&request),
+        };
+        assert!(is_listing(&call(Ask::ListInDoubt {})));
+        assert!(!is_listing(&call(Ask::Begin { work: Vec::new() })));
     }
 }
