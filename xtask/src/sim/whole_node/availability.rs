@@ -36,7 +36,7 @@ pub(super) async fn check_majority_serves(
     const PROPERTY: &str = "majority_serves";
     let (world, mut nodes) = (&cluster.world, cluster.members());
     let has_quorums = cluster.has_logs() || cluster.launcher.contract() == Contract::Register;
-    if !has_quorums || !cluster.launcher.has_majority_quorums() || nodes.len() < 3 {
+    if !has_quorums || !cluster.launcher.has_majority_quorums(cluster) || nodes.len() < 3 {
         return Ok(());
     }
     if cluster.shards.is_none() {

@@ -293,7 +293,7 @@ impl Cluster {
 
     /// Whether the membership of a group can change.
     pub(super) fn can_change_membership(&self) -> bool {
-        self.has_logs() && self.launcher.has_majority_quorums()
+        self.has_logs() && self.launcher.has_majority_quorums(self)
     }
 
     /// Whether the other members keep a quorum without any one node.

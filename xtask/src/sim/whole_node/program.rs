@@ -46,7 +46,7 @@ pub(crate) trait Launcher {
     /// Whether the algorithm stays correct under this kind of fault.
     fn tolerates(&self, kind: FaultKind) -> bool;
     /// Whether every quorum is a majority, so that any one node may be replaced.
-    fn has_majority_quorums(&self) -> bool;
+    fn has_majority_quorums(&self, cluster: &Cluster) -> bool;
     /// Whether the timeouts allow for `round_trip`, or adapt to it.
     fn tolerates_round_trip(&self, round_trip: Duration) -> bool;
     /// The algorithm's options, as a node may have them.
@@ -446,12 +446,15 @@ impl<A: Runnable> Launcher for NodeProgram<A> {
         })
     }
 
-    fn has_majority_quorums(&self) -> bool {
+    fn has_majority_quorums(&self, cluster: &Cluster) -> bool {
         // The cluster's options may ask for membership churn, which no node is started with.
         let mut options = A::draw_for_node(&self.options, &mut |range| *range.start());
         (self.adjust)(&mut options);
-        // Explicit quorum sizes stay as they are when members are added or removed.
-        (1..=MEMBERS_MAX).all(|count| {
+        // Explicit quorum sizes stay as they are when members are added or removed. A cluster with
+        // shards keeps its size.
+        let size = cluster.initial_members.len() as u16;
+        let mut sizes = cluster.shards.map_or(1..=MEMBERS_MAX, |_| size..=size);
+        sizes.all(|count| {
             let members = Members::new((1..=count).map(NodeId));
             let quorum_size = members.map(|members| A::needed(&options, &members));
             quorum_size
