@@ -34,6 +34,9 @@ const PAUSED_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 const CHECK_INTERVAL_BYTES_MIN: u64 = 4 << 10;
 /// With default options, a log keeps up to this many segments without asking for their release.
 const IDLE_SEGMENTS: u64 = 5;
+/// Shards claim this fraction of their records in addition. A checkpoint leaves segments partly empty,
+/// and must also fit on followers, whose logs may be longer than their leader's.
+const CHECKPOINT_SLACK_DIVISOR: u64 = 3;
 
 /// The ID and the index of the snapshot whose arrival `request` reports, if any.
 #[inline]
@@ -60,6 +63,8 @@ pub(super) struct SpaceGuard {
     pub(super) check_interval_bytes: Option<u64>,
     /// The log when the last compaction began.
     usage_at_compaction: Option<LogUsage>,
+    /// The size of the checkpoints that were last requested.
+    requested_checkpoint_bytes: u64,
     /// The protocol's snapshot at the last check.
     snapshot: Option<SnapshotId>,
     /// Whether the next new snapshot is one that this guard has requested.
@@ -136,7 +141,18 @@ impl SpaceGuard {
         } else {
             state_bytes.max(live_bytes)
         };
-        if state_bytes == 0 || balance.free_bytes < needed_bytes + log_usage.segment_bytes {
+        // Requested checkpoints take their room only once they are encoded and replicated. A retry
+        // follows a time without progress, so they are complete or lost by then.
+        let pending_bytes = self
+            .usage_at_compaction
+            .filter(|_| !is_retry)
+            .map_or(0, |previous| {
+                (previous.allocated + self.requested_checkpoint_bytes)
+                    .saturating_sub(log_usage.allocated)
+            });
+        if state_bytes == 0
+            || balance.free_bytes < pending_bytes + needed_bytes + log_usage.segment_bytes
+        {
             return false;
         }
         if is_retry {
@@ -179,7 +195,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                     growth_bytes,
                     ..
                 } => (state_bytes, growth_bytes),
-                Compaction::Checkpoint { state_bytes, .. } => (0, live_bytes().max(state_bytes)),
+                Compaction::Checkpoint { state_bytes, .. } => {
+                    let bytes = live_bytes().max(state_bytes);
+                    (0, bytes + bytes / CHECKPOINT_SLACK_DIVISOR)
+                }
             };
             let permanent_bytes = permanent_bytes + disk.backlog() as u64;
             Claim {
@@ -276,6 +295,9 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         };
         if is_due && let Some(snapshot_reports) = &self.snapshot_reports {
             (guard.usage_at_compaction, guard.has_requested_snapshot) = (Some(log_usage), true);
+            if let Some(Compaction::Checkpoint { state_bytes, .. }) = compaction {
+                guard.requested_checkpoint_bytes = state_bytes;
+            }
             snapshot_reports.request_compaction();
         }
         if is_retry && matches!(compaction, Some(Compaction::Snapshot { .. })) {
@@ -291,6 +313,34 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_checkpoint_leaves_the_room_of_the_pending_ones() {
+        let usage = |allocated| LogUsage {
+            segment_bytes: 10,
+            allocated,
+            deleted: 0,
+        };
+        let guard = SpaceGuard {
+            usage_at_compaction: Some(usage(400)),
+            requested_checkpoint_bytes: 280,
+            ..SpaceGuard::default()
+        };
+        let balance = Balance {
+            free_bytes: 360,
+            headroom: -60,
+            is_paused: true,
+            is_filled_externally: false,
+            retries: 0,
+            group_count: 1,
+        };
+        let is_due = |allocated, is_retry| {
+            guard.is_checkpoint_due((280, 20, 300), usage(allocated), balance, is_retry)
+        };
+        assert!(!is_due(400, false));
+        assert!(is_due(400, true));
+        assert!(is_due(680, false));
+    }
 
     #[test]
     fn a_retry_takes_no_snapshot_without_a_newer_commit() {
