@@ -357,6 +357,8 @@ impl<A: Algorithm> ServiceRunner<A> {
             .is_some_and(|deadline| deadline <= now)
         {
             self.service.wake(now, &mut self.outbox);
+            // A shard may have finished a checkpoint.
+            self.publish_compaction();
         }
     }
 

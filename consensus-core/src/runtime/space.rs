@@ -156,7 +156,7 @@ impl SpaceGuard {
             return false;
         }
         if is_retry {
-            return obsolete_bytes > 0
+            return obsolete_bytes > log_usage.segment_bytes
                 || log_usage.length() > live_bytes + IDLE_SEGMENTS * log_usage.segment_bytes;
         }
         // Assume the same share of obsolete records in the other machines' shards.
@@ -300,7 +300,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             }
             snapshot_reports.request_compaction();
         }
-        if is_retry && matches!(compaction, Some(Compaction::Snapshot { .. })) {
+        if is_retry && compaction.is_some() {
             // Give up the entries that are retained for lagging followers, and the newest segments,
             // which the log would not ask for.
             let before = self.effects.last().next();

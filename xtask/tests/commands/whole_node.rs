@@ -5,7 +5,11 @@ use serde_json::Value;
 
 /// The runs of a command that finds no violation.
 fn passing_runs(flags: &str) -> Vec<Value> {
-    let line = format!("sim --whole-node --operations 100 --json {flags}");
+    passing_runs_with_operations(100, flags)
+}
+
+fn passing_runs_with_operations(operations: u32, flags: &str) -> Vec<Value> {
+    let line = format!("sim --whole-node --operations {operations} --json {flags}");
     let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
     assert!(output.status.success(), "{}", text(&output.stderr));
     let json: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
@@ -32,6 +36,20 @@ fn every_kind_of_node_passes_and_replays_in_another_process() {
                 assert_eq!(*digest, second["whole_node"]["digest"], "{flags}");
             }
         }
+    }
+}
+
+/// Regression: shards repeated their checkpoints, and followers kept the obsolete ones.
+#[test]
+fn shards_that_outgrow_their_volumes_keep_room() {
+    for seed in [762_008, 763_006] {
+        let runs = passing_runs_with_operations(
+            50,
+            &format!(
+                "--algorithm twophase --shards 3 --faults enospc --first-seed {seed} --seeds 1"
+            ),
+        );
+        assert!(runs[0]["checks"]["room_for_compaction"].as_u64() > Some(0));
     }
 }
 
