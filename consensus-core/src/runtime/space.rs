@@ -131,15 +131,21 @@ impl SpaceGuard {
         balance: Balance,
         is_retry: bool,
     ) -> bool {
-        // Until the log has shrunk, a second checkpoint must leave room for those of the shards
-        // that other machines host. A checkpoint that does not fit would block the log for good.
-        let has_shrunk = self
-            .usage_at_compaction
-            .is_none_or(|previous| log_usage.deleted > previous.deleted);
+        // While the log before the previous checkpoint remains, the shards that other machines host
+        // pin it, so a second checkpoint must leave room for theirs. A checkpoint that does not fit
+        // would block the log for good.
+        let idle_bytes = IDLE_SEGMENTS * log_usage.segment_bytes;
+        let has_shrunk = self.usage_at_compaction.is_none_or(|previous| {
+            log_usage.deleted
+                > previous
+                    .deleted
+                    .max(previous.allocated.saturating_sub(idle_bytes))
+        });
         let needed_bytes = if has_shrunk {
             state_bytes
         } else {
-            state_bytes.max(live_bytes)
+            let other_bytes = live_bytes.saturating_sub(state_bytes);
+            state_bytes + other_bytes + other_bytes / CHECKPOINT_SLACK_DIVISOR
         };
         // Requested checkpoints take their room only once they are encoded and replicated. A retry
         // follows a time without progress, so they are complete or lost by then.
@@ -157,7 +163,7 @@ impl SpaceGuard {
         }
         if is_retry {
             return obsolete_bytes > log_usage.segment_bytes
-                || log_usage.length() > live_bytes + IDLE_SEGMENTS * log_usage.segment_bytes;
+                || log_usage.length() > live_bytes + idle_bytes;
         }
         // Assume the same share of obsolete records in the other machines' shards.
         let reclaimable_bytes = (u128::from(live_bytes) * u128::from(obsolete_bytes)

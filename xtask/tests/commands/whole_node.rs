@@ -42,7 +42,7 @@ fn every_kind_of_node_passes_and_replays_in_another_process() {
 /// Regression: shards repeated their checkpoints, and followers kept the obsolete ones.
 #[test]
 fn shards_that_outgrow_their_volumes_keep_room() {
-    for seed in [762_008, 763_006] {
+    for seed in [762_008, 762_039, 763_006] {
         let runs = passing_runs_with_operations(
             50,
             &format!(
