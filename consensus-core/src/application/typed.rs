@@ -75,7 +75,7 @@ mod hashing;
 
 pub use crate::application::checksum::Checksum;
 
-use crate::{Index, StateMachine, application::CUSTOM_APPLICATION};
+use crate::{Index, StateMachine, Tick, application::CUSTOM_APPLICATION};
 use alloc::{
     format,
     string::{String, ToString},
@@ -106,6 +106,13 @@ pub trait Application {
     /// `Some(typed::checksum(self.clone()))`: see [`checksum()`]. With the default, `None`,
     /// comparisons report this replica as unknown.
     fn checksum(&self) -> Option<Checksum> {
+        None
+    }
+
+    /// For a state that keeps a [`LogClock`](crate::LogClock): the tick in `command`, if any. See
+    /// [`StateMachine::tick_in`].
+    fn tick_in(&self, command: &Self::Command) -> Option<Tick> {
+        let _ = command;
         None
     }
 
@@ -162,6 +169,12 @@ pub trait IndexedApplication {
         None
     }
 
+    /// See [`Application::tick_in`].
+    fn tick_in(&self, command: &Self::Command) -> Option<Tick> {
+        let _ = command;
+        None
+    }
+
     /// See [`StateMachine::application_name`].
     fn application_name(&self) -> &'static str {
         CUSTOM_APPLICATION
@@ -183,6 +196,10 @@ impl<T: Application> IndexedApplication for T {
 
     fn checksum(&self) -> Option<Checksum> {
         Application::checksum(self)
+    }
+
+    fn tick_in(&self, command: &T::Command) -> Option<Tick> {
+        Application::tick_in(self, command)
     }
 
     fn application_name(&self) -> &'static str {
@@ -314,6 +331,11 @@ where
 
     fn checksum(&self) -> Option<Checksum> {
         self.0.checksum()
+    }
+
+    fn tick_in(&self, command: &[u8]) -> Option<Tick> {
+        let command = read(command.strip_prefix(&[COMMAND_TAG])?).ok()?;
+        self.0.tick_in(&command)
     }
 
     fn application_name(&self) -> &'static str {
@@ -553,6 +575,38 @@ mod tests {
         let error = reply::<Store>(&response).unwrap_err();
         assert!(matches!(error, TypedError::Read(_)), "{error}");
         assert!(error.to_string().contains("was applied"), "{error}");
+    }
+
+    #[test]
+    fn a_node_sees_the_tick_in_a_typed_command() {
+        #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+        struct Clock(crate::LogClock);
+
+        impl Application for Clock {
+            type Command = Option<Tick>;
+            type Query = Option<Tick>;
+            type Reply = ();
+
+            fn apply(&mut self, tick: Option<Tick>) {
+                tick.into_iter().for_each(|tick| self.0.advance(tick));
+            }
+
+            fn read(&self, _: Option<Tick>) {}
+
+            fn tick_in(&self, command: &Option<Tick>) -> Option<Tick> {
+                *command
+            }
+        }
+
+        let replica = Typed(Clock::default());
+        let tick = Some(Tick {
+            epoch: crate::Epoch::of_term(7),
+            led: 5,
+        });
+        let tick_in = |body: Result<Bytes, _>| StateMachine::tick_in(&replica, &body.unwrap());
+        assert_eq!(tick_in(command::<Clock>(&tick)), tick);
+        assert_eq!(tick_in(command::<Clock>(&None)), None);
+        assert_eq!(tick_in(query::<Clock>(&tick)), None);
     }
 
     /// If such a snapshot were stored, it would replace the log and no node could restart.
