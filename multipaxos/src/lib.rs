@@ -97,9 +97,10 @@
 //!   slots from c + α on ([`Options::alpha`]), so a change costs up to α − 1 no-ops and two round
 //!   trips. One change runs at a time, learners vote only after catching up, and a leader that
 //!   loses its vote transfers leadership.
-//! - A node whose quorum sizes or α differ from the others' never leads and does not participate.
-//!   The mismatch is detected only while more than half of the nodes have the old settings, and not
-//!   if [`Options::elections`] is off.
+//! - Quorum sizes and α must be equal on all nodes, and never change. `net_quic` stores them, and
+//!   compares them at each start and on each connection. With another driver, only heartbeats
+//!   reveal a mismatch: a node that differs from more than half of the nodes neither leads nor
+//!   participates, unless [`Options::elections`] is off.
 //! - A non-member may still fetch chosen entries. That is how a removed node learns of its removal.
 //! - A node with a wiped disk must not take part until it is readmitted. The driver enforces this
 //!   with [`consensus_core::admission`], as `net_quic` does. A removed node may be added again with
