@@ -5,6 +5,7 @@ use crate::{
     DecodeError, Decoder, Field, NodeId,
     bank::{Update, Work, refusal},
     contract::atomic_commit::{Transaction, Vote},
+    log::growth,
     sorted::{SequenceMap, SequenceSet},
 };
 use alloc::{format, string::String, vec::Vec};
@@ -61,18 +62,23 @@ pub struct Bank {
     /// The transactions committed between the last two checkpoints. A duplicate commit may have
     /// been in flight when the last checkpoint was taken.
     applied_before_checkpoint: SequenceSet<Transaction>,
+    /// The bytes of work in the commits since the last checkpoint.
+    work_bytes_since_checkpoint: usize,
     checkpoint_every: usize,
     /// The size of the last checkpoint.
     checkpoint_bytes: usize,
     restore_failure: Option<String>,
 }
 
-/// Roughly the log space that one commit takes.
+/// Roughly the log space that one commit takes in addition to its work.
 const COMMIT_BYTES: usize = 128;
+/// After this many bytes of work, a checkpoint is due however few commits there were. The log keeps
+/// every commit until the next checkpoint, so large transfers would otherwise fill a small volume.
+const CHECKPOINT_WORK_BYTES: usize = 1 << 20;
 
 impl Bank {
     /// Creates a bank whose accounts all hold `initial_balance`, and that requests a checkpoint after every
-    /// `checkpoint_every` commits, or less often if checkpoints are large.
+    /// `checkpoint_every` commits: sooner if transfers are large, and later if checkpoints are.
     #[must_use]
     pub fn new(
         node: NodeId,
@@ -90,6 +96,7 @@ impl Bank {
             sorted_updates: Vec::new(),
             applied_since_checkpoint: SequenceSet::default(),
             applied_before_checkpoint: SequenceSet::default(),
+            work_bytes_since_checkpoint: 0,
             checkpoint_every,
             checkpoint_bytes: 0,
             restore_failure: None,
@@ -220,11 +227,12 @@ impl Resource for Bank {
     }
 
     fn commit(&mut self, transaction: Transaction, redo: Bytes, votes: &mut Votes) {
-        let prepared = self.prepared.remove(&transaction);
+        let (prepared, work_bytes) = (self.prepared.remove(&transaction), redo.len());
         if let Some(work) = prepared.or_else(|| Work::decode(redo).ok())
             && !self.applied_before_checkpoint.contains(&transaction)
             && self.applied_since_checkpoint.insert(transaction)
         {
+            self.work_bytes_since_checkpoint += work_bytes;
             for update in &work.updates {
                 let net_change = self.balance_deltas.get_or_insert_with(update.account, || 0);
                 // Saturates only for work that was prepared by a version that did not reject
@@ -250,12 +258,14 @@ impl Resource for Bank {
         if self.restore_failure.is_some() {
             return None;
         }
-        let commits_min =
-            crate::log::growth::default_log_bytes_before_rewrite(self.checkpoint_bytes)
-                / COMMIT_BYTES;
-        if self.applied_since_checkpoint.len() < self.checkpoint_every.max(commits_min) {
+        let commit_count = self.applied_since_checkpoint.len();
+        let is_due = commit_count >= self.checkpoint_every
+            || self.work_bytes_since_checkpoint >= CHECKPOINT_WORK_BYTES;
+        let log_bytes = commit_count * COMMIT_BYTES + self.work_bytes_since_checkpoint;
+        if !is_due || log_bytes < growth::default_log_bytes_before_rewrite(self.checkpoint_bytes) {
             return None;
         }
+        self.work_bytes_since_checkpoint = 0;
         self.applied_before_checkpoint = core::mem::take(&mut self.applied_since_checkpoint);
         let mut out = Vec::with_capacity(self.checkpoint_bytes + self.checkpoint_bytes / 8);
         (self.balance_deltas.len() as u64).put(&mut out);
@@ -329,6 +339,22 @@ mod tests {
         let mut votes = Votes::new();
         bank.prepare(transaction, work, &mut votes);
         votes.pop().expect("no-wait votes immediately").1
+    }
+
+    #[test]
+    fn large_transfers_bring_the_checkpoint_forward() {
+        let mut bank = Bank::new(NodeId(2), 10, LockPolicy::NoWait, 4_096);
+        let large_work = Work {
+            note: vec![0; CHECKPOINT_WORK_BYTES / 4].into(),
+            ..Work::decode(work(5, 1)).expect("valid work")
+        };
+        let takes_checkpoint = |sequence: &u64| {
+            let redo = large_work.encode();
+            bank.commit(transaction_id(*sequence), redo, &mut Votes::new());
+            bank.checkpoint().is_some()
+        };
+        let checkpointed_commits: Vec<_> = (1..=9).filter(takes_checkpoint).collect();
+        assert_eq!(checkpointed_commits, [4, 8]);
     }
 
     #[test]
