@@ -221,12 +221,12 @@ impl<A: Algorithm> ServiceRunner<A> {
 
     #[inline]
     fn handle_call(&mut self, now: Time, queued_call: QueuedCall) {
-        if self.calls.reports().is_full() && !self.needs_no_disk_space(&queued_call) {
+        if self.calls.reports().is_full() && !self.is_served_without_space(&queued_call) {
             return self.reject(queued_call.call.id, Refusal::DiskFull);
         }
         let reports = self.calls.reports();
         if !reports.budget().try_admit(queued_call.call.body.len())
-            && !self.needs_no_disk_space(&queued_call)
+            && !self.is_served_without_space(&queued_call)
         {
             // The pump renews the allowance if there is room.
             reports.request_reclaim();
@@ -255,12 +255,16 @@ impl<A: Algorithm> ServiceRunner<A> {
 
     /// Whether a call can be served while the disk is full.
     #[cold]
-    fn needs_no_disk_space(&self, queued_call: &QueuedCall) -> bool {
+    fn is_served_without_space(&self, queued_call: &QueuedCall) -> bool {
         match queued_call.manage_request.as_deref() {
             // The new leader may have disk space.
             Some(Manage::Transfer(_)) => true,
             Some(Manage::Change(_)) => false,
-            None => self.service.only_reads(&queued_call.call),
+            None => {
+                self.service.only_reads(&queued_call.call)
+                    || (self.service.is_repair(&queued_call.call)
+                        && !self.calls.reports().is_log_blocked())
+            }
         }
     }
 
@@ -310,6 +314,13 @@ impl<A: Algorithm> ServiceRunner<A> {
     ) {
         for event in events.drain(..) {
             if self.failure.is_some() || is_stopping() {
+                continue;
+            }
+            // Calls to this node are rejected by now, but those to other nodes still bring work.
+            if self.calls.reports().budget().is_overdrawn()
+                && let Some(request) = self.service.decline(&event)
+            {
+                self.outbox.requests.push(request);
                 continue;
             }
             self.service.event(now, event, &mut self.outbox);

@@ -111,7 +111,13 @@ impl Reports {
     /// Whether the log cannot grow, or must not because the next snapshot needs the space.
     #[inline]
     pub(super) fn is_full(&self) -> bool {
-        self.shared.is_full.load(SeqCst) || self.budget.is_exhausted()
+        self.is_log_blocked() || self.budget.is_exhausted()
+    }
+
+    /// Whether the log cannot grow at all.
+    #[inline]
+    pub(super) fn is_log_blocked(&self) -> bool {
+        self.shared.is_full.load(SeqCst)
     }
 
     /// Wakes the tasks that wait in [`wait_until_full`](Self::wait_until_full).

@@ -6,7 +6,8 @@
 //!
 //! 1. a group compacts early, once that frees more than the remaining headroom;
 //! 2. without headroom, writes are rejected as busy until a compaction has made room;
-//! 3. one segment later, a follower stops reading its leader's entries, and an acceptor its peers;
+//! 3. one segment later, a follower stops reading its leader's entries, and an acceptor its peers,
+//!    and a participant in atomic commit votes no;
 //! 4. if no compaction makes progress, the disk counts as full, and a leader hands over.
 //!
 //! All of this runs with the housekeeping. With ample headroom, a call only reads two flags.
@@ -214,7 +215,12 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         });
         let rewrites = &mut self.housekeeping.rewrites;
         let claim = claim.or_else(|| {
-            schedules_rewrites.then(|| rewrites.claim(log_usage, disk.backlog() as u64))
+            schedules_rewrites.then(|| match A::CONTRACT {
+                Contract::AtomicCommit => {
+                    rewrites.claim_with_checkpoint(log_usage, disk.backlog() as u64)
+                }
+                _ => rewrites.claim(log_usage, disk.backlog() as u64),
+            })
         });
         let balance = reports
             .budget()
@@ -242,9 +248,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         // A participant in atomic commit keeps reading: it needs the outcomes, and classic 3PC would
         // take the silence for a crash and decide alone.
         let is_acceptor = schedules_rewrites && matches!(A::CONTRACT, Contract::Register);
-        guard.pauses_log_messages = balance.is_paused
-            && balance.headroom < -(log_usage.segment_bytes as i64)
-            && (is_follower || is_acceptor);
+        guard.pauses_log_messages = reports.budget().is_overdrawn() && (is_follower || is_acceptor);
         if reports.budget().is_exhausted() {
             reports.notify_full();
         } else if balance.is_paused {

@@ -5,14 +5,14 @@ use super::{
     Answer, Call, CallId, Outbox, Refusal, Service,
     bank::{Bank, Resource, Votes},
     external::{Ask, Told},
-    in_doubt::{OperatorRequests, is_listing},
+    in_doubt::{OperatorRequests, is_listing, is_settlement},
     locks::LockPolicy,
     waiting::PendingCalls,
 };
 use crate::{
     NodeId, Protocol, Sequence, Time, Token,
     bank::{Operation, Outcome, Work},
-    contract::atomic_commit::{self, AbortReason, Event, Kept, Request, Transaction},
+    contract::atomic_commit::{self, AbortReason, Event, Kept, Request, Transaction, Vote},
     kv::encode,
     wire::Wire,
 };
@@ -198,6 +198,14 @@ where
         is_listing(call)
     }
 
+    fn is_repair(&self, call: &Call) -> bool {
+        is_settlement(call)
+    }
+
+    fn decline(&self, event: &Event) -> Option<Request> {
+        decline_prepare(event)
+    }
+
     fn call(&mut self, _now: Time, call: Call, out: &mut Outbox<P>) {
         if self.bank.restore_failure().is_some() {
             return out.answer(call.id, Answer::Refused(Refusal::ShuttingDown));
@@ -313,6 +321,17 @@ where
             out.requests.push(Request::Abort { transaction });
         }
     }
+}
+
+/// Votes no on behalf of a resource whose node has no disk space for the work. A participant may
+/// always do so [Gray78]. The resource has not seen the transaction, so it has nothing to undo.
+pub(super) fn decline_prepare(event: &Event) -> Option<Request> {
+    let Event::Prepare { transaction, .. } = *event else {
+        return None;
+    };
+    let reason = Bytes::from_static(b"a participant's disk is full: enlarge its volume");
+    let vote = Vote::No { reason };
+    Some(Request::Vote { transaction, vote })
 }
 
 /// The reason for an abort, as text for the response to the client.

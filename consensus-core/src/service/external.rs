@@ -6,8 +6,8 @@
 
 use super::{
     Answer, Call, CallId, Outbox, Refusal, Service,
-    atomic_commit::{REMEMBERS_NO_CALLS, abort_text},
-    in_doubt::{OperatorRequests, is_listing},
+    atomic_commit::{REMEMBERS_NO_CALLS, abort_text, decline_prepare},
+    in_doubt::{OperatorRequests, is_listing, is_settlement},
     waiting::PendingCalls,
 };
 use crate::{
@@ -307,6 +307,14 @@ where
 
     fn only_reads(&self, call: &Call) -> bool {
         is_listing(call)
+    }
+
+    fn is_repair(&self, call: &Call) -> bool {
+        is_settlement(call)
+    }
+
+    fn decline(&self, event: &Event) -> Option<Request> {
+        decline_prepare(event)
     }
 
     fn call(&mut self, _now: Time, call: Call, out: &mut Outbox<P>) {

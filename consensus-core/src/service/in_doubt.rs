@@ -20,6 +20,14 @@ pub(super) fn is_listing(call: &Call) -> bool {
     matches!(Ask::decode(call.body.clone()), Ok(Ask::ListInDoubt {}))
 }
 
+/// Whether `call` settles a transaction, or acknowledges the damage that a settlement has done.
+pub(super) fn is_settlement(call: &Call) -> bool {
+    matches!(
+        Ask::decode(call.body.clone()),
+        Ok(Ask::DecideByHand { .. } | Ask::AcknowledgeDamage { .. })
+    )
+}
+
 #[derive(Debug)]
 pub(super) struct OperatorRequests {
     /// Wrong heuristic decisions, with the true outcome, until an operator acknowledges them.

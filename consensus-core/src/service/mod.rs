@@ -235,6 +235,22 @@ pub trait Service<P: Protocol> {
         false
     }
 
+    /// Whether `call` is an operator's repair that writes only a few bytes. Such a call may use the
+    /// disk space that is kept for compaction.
+    #[doc(hidden)]
+    fn is_repair(&self, call: &Call) -> bool {
+        let _ = call;
+        false
+    }
+
+    /// If `event` brings new work from another node, the request that declines this work for lack
+    /// of disk space. A driver that uses the request does not deliver the event.
+    #[doc(hidden)]
+    fn decline(&self, event: &P::Event) -> Option<P::Request> {
+        let _ = event;
+        None
+    }
+
     /// Handles a client's call. The response may be produced now, later or, after a crash, never.
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<P>);
 

@@ -53,6 +53,17 @@ fn shards_that_outgrow_their_volumes_keep_room() {
     }
 }
 
+/// Regression: large transfers pinned the log, and a participant accepted work without having room.
+#[test]
+fn participants_keep_room_and_can_settle_transactions() {
+    for (algorithm, seed) in [("twophase", 2), ("twophase", 7), ("threephase", 9)] {
+        let flags =
+            format!("--algorithm {algorithm} --faults enospc --first-seed {seed} --seeds 1");
+        let runs = passing_runs_with_operations(20, &flags);
+        assert!(runs[0]["checks"]["room_for_compaction"].as_u64() > Some(0));
+    }
+}
+
 /// Regression: the log took the space that the next snapshot or checkpoint needed.
 #[test]
 fn a_large_state_is_overwritten_on_small_volumes() {

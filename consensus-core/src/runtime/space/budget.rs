@@ -62,6 +62,7 @@ pub(in crate::runtime) struct SpaceBudget {
     is_limited: AtomicBool,
     /// The bytes of calls that may be accepted until the next update.
     allowance_bytes: AtomicI64,
+    is_overdrawn: AtomicBool,
     is_exhausted: AtomicBool,
     /// The bytes that unfinished snapshots have already taken out of their claims.
     unfinished_bytes: AtomicU64,
@@ -159,6 +160,12 @@ impl SpaceBudget {
         !self.is_limited.load(Relaxed) || self.allowance_bytes.fetch_sub(bytes as i64, Relaxed) > 0
     }
 
+    /// Whether writes are paused, and work from other nodes has still taken a segment of the margin.
+    #[inline]
+    pub(in crate::runtime) fn is_overdrawn(&self) -> bool {
+        self.is_overdrawn.load(Relaxed)
+    }
+
     /// Whether writes are paused, and compaction has failed to make room.
     #[inline]
     pub(in crate::runtime) fn is_exhausted(&self) -> bool {
@@ -188,6 +195,7 @@ impl SpaceBudget {
     fn lift_limit(&self, state: &mut State) {
         (state.pause, state.measurement) = (None, None);
         self.is_limited.store(false, Relaxed);
+        self.is_overdrawn.store(false, Relaxed);
         self.is_exhausted.store(false, Relaxed);
     }
 
@@ -221,6 +229,8 @@ impl SpaceBudget {
             < log_usage.segment_bytes
             && state.pause.is_none();
         let is_paused = headroom <= 0 && !is_filled_externally;
+        let is_overdrawn = is_paused && headroom < -(log_usage.segment_bytes as i64);
+        self.is_overdrawn.store(is_overdrawn, Relaxed);
         if !is_paused {
             state.pause = None;
             if self.is_exhausted.swap(false, Relaxed) {

@@ -56,6 +56,19 @@ impl RewriteSchedule {
         }
     }
 
+    /// Like [`claim`](Self::claim), for a participant in atomic commit. Its resource may log a
+    /// checkpoint at any time, which is at most as large as the log, and which a pass then copies.
+    pub(super) fn claim_with_checkpoint(
+        &mut self,
+        log_usage: LogUsage,
+        backlog_bytes: u64,
+    ) -> Claim {
+        let mut claim = self.claim(log_usage, backlog_bytes);
+        claim.permanent_bytes +=
+            (log_usage.length() + backlog_bytes).saturating_sub(self.duplicate_bytes);
+        claim
+    }
+
     /// Begins a full pass if it may fit, and may free more than the remaining headroom. `last_lsn` ends the log.
     pub(super) fn begin_if_due(
         &mut self,

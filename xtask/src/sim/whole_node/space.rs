@@ -8,7 +8,8 @@ use super::{
 use bench::ready_made;
 use bytes::Bytes;
 use consensus_core::{
-    Contract, GroupId, NodeId, Violation,
+    Boot, Contract, GroupId, NodeId, Violation, Wire as _, bank,
+    contract::atomic_commit::{Outcome, Transaction},
     fault::{Fault, FaultKind, Target},
     kv,
     runtime::Runnable,
@@ -25,7 +26,10 @@ const STARTS_ON_A_FULL_DISK: &str = "starts_on_a_full_disk";
 /// Large enough that the state exceeds 1 MiB, from where snapshots become rarer.
 const VOLUME_BYTES: u64 = 8 << 20;
 const VALUE_BYTES: u64 = 8 << 10;
+const KEYS_MAX: u64 = VOLUME_BYTES / VALUE_BYTES;
 const WRITER_COUNT: u64 = 4;
+/// A transfer between this many accounts takes about [`VALUE_BYTES`], in the log and in a checkpoint.
+const ACCOUNTS_PER_KEY: u64 = 400;
 /// The machines of this cluster follow those of all restored clusters.
 const FIRST_MACHINE: u16 = 2_000;
 
@@ -89,6 +93,8 @@ struct SmallVolumeCluster<'a> {
     nodes: Vec<Rc<SmallVolumeNode>>,
     /// One pool for each group.
     sessions: Vec<SessionPool>,
+    /// Whether the nodes run the bank, with 2PC or 3PC.
+    is_bank: bool,
 }
 
 /// Checks that a state of the documented share of a volume can be overwritten indefinitely, that a
@@ -99,15 +105,14 @@ pub(super) async fn check_small_volumes(
     faults: &[FaultKind],
 ) -> Result<(), Violation> {
     let is_drawn = faults.contains(&FaultKind::Enospc) && (faults.len() == 1 || cluster.one_in(16));
-    if !is_drawn || !(cluster.has_logs() || cluster.launcher.contract() == Contract::Register) {
+    if !is_drawn {
         return Ok(());
     }
     cluster.stop().await;
     cluster.world.set_bandwidth(None);
     let small_cluster = SmallVolumeCluster::start(cluster)?;
     let has_snapshots = cluster.launcher.contract() == Contract::ReplicatedLog;
-    let keys_max = VOLUME_BYTES / VALUE_BYTES;
-    let keys = keys_max / if has_snapshots { 3 } else { 4 };
+    let keys = KEYS_MAX / if has_snapshots { 3 } else { 4 };
     for round in 0..5 {
         // Every interrupted checkpoint stays in the log, and there is room for only one.
         for node in &small_cluster.nodes {
@@ -128,16 +133,7 @@ pub(super) async fn check_small_volumes(
         ));
     }
     if cluster.one_in(2) {
-        if small_cluster.write(keys..keys_max).await.is_ok() {
-            return Err(violation(
-                ROOM_FOR_COMPACTION,
-                "a state as large as the volume was accepted",
-            ));
-        }
-        small_cluster
-            .await_free_space(keys * VALUE_BYTES / small_cluster.sessions.len() as u64)
-            .await?;
-        small_cluster.restart(&small_cluster.nodes[0], None).await?;
+        small_cluster.outgrow_volumes(keys).await?;
         cluster.count_procedure("outgrow a volume");
     }
     small_cluster.resize_volumes(4 * VOLUME_BYTES);
@@ -184,6 +180,8 @@ impl<'a> SmallVolumeCluster<'a> {
             main_cluster,
             nodes: members.iter().map(install).collect(),
             sessions: main_cluster.groups().into_iter().map(pool).collect(),
+            is_bank: main_cluster.shards.is_none()
+                && main_cluster.launcher.contract() == Contract::AtomicCommit,
         };
         cluster.resize_volumes(VOLUME_BYTES);
         Ok(cluster)
@@ -191,12 +189,61 @@ impl<'a> SmallVolumeCluster<'a> {
 
     fn resize_volumes(&self, capacity: u64) {
         for node in &self.nodes {
-            self.main_cluster.world.set_volume(
-                machine_id(node.id),
-                &node.dir.data(node.id),
-                capacity,
-            );
+            self.resize_volume(node, capacity);
         }
+    }
+
+    fn resize_volume(&self, node: &SmallVolumeNode, capacity: u64) {
+        let world = &self.main_cluster.world;
+        world.set_volume(machine_id(node.id), &node.dir.data(node.id), capacity);
+    }
+
+    /// Grows a state of `keys` keys until writes fail. Every node must keep room, and restart.
+    async fn outgrow_volumes(&self, keys: u64) -> Result<(), Violation> {
+        let new_keys = if self.is_bank {
+            // The coordinator has room, so only the participants can stop the growth.
+            if self.nodes.len() > 1 {
+                self.resize_volume(&self.nodes[0], 16 * VOLUME_BYTES);
+            }
+            KEYS_MAX..2 * KEYS_MAX
+        } else {
+            keys..KEYS_MAX
+        };
+        if self.write(new_keys).await.is_ok() {
+            return Err(violation(
+                ROOM_FOR_COMPACTION,
+                "a state as large as the volume was accepted",
+            ));
+        }
+        self.await_free_space(keys * VALUE_BYTES / self.sessions.len() as u64)
+            .await?;
+        if self.is_bank {
+            self.settle_at(self.nodes[self.nodes.len() - 1].id).await?;
+        }
+        let restarted_index = if self.is_bank {
+            self.nodes.len() - 1
+        } else {
+            0
+        };
+        self.restart(&self.nodes[restarted_index], None).await
+    }
+
+    /// Checks that `node` accepts an operator's settlement.
+    async fn settle_at(&self, node: NodeId) -> Result<(), Violation> {
+        let transaction = Transaction {
+            coordinator: self.nodes[0].id,
+            boot: Boot(1),
+            sequence: 1,
+        };
+        let client = self.nodes[0].dir.client().map_err(setup_failed)?;
+        let transactions = client.transactions(self.nodes[0].id);
+        let result = transactions
+            .settle(node, transaction, Outcome::Commit)
+            .await;
+        result.map_err(|error| {
+            let detail = format!("node {node} cannot settle a transaction: {error}");
+            violation(ROOM_FOR_COMPACTION, detail)
+        })
     }
 
     /// Waits until each node has `bytes` free. A compaction may be using them at first.
@@ -229,23 +276,65 @@ impl<'a> SmallVolumeCluster<'a> {
         try_join_all((0..WRITER_COUNT).map(writer)).await.map(drop)
     }
 
-    async fn put(&self, key_index: u64) -> Result<(), Violation> {
+    /// The call that writes the key `key_index`.
+    fn write_call(&self, key_index: u64) -> Bytes {
         let (key, value) = (
             Bytes::from(key_index.to_string()),
             Bytes::from(vec![key_index as u8; VALUE_BYTES as usize]),
         );
-        let body = match self.main_cluster.shards {
+        match self.main_cluster.shards {
             Some(_) => kv::encode(&store::Operation::Transact {
                 steps: vec![store::Step::Put { key, value }],
             }),
+            None if self.is_bank => kv::encode(&self.transfer(key_index, value)),
             None => kv::put(&key, &value),
+        }
+    }
+
+    /// The bank stores no values. Below [`KEYS_MAX`], `value` only fills the log, as the note of a
+    /// transfer. The later keys grow the state instead, each by as many bytes of new accounts.
+    fn transfer(&self, key_index: u64, value: Bytes) -> bank::Operation {
+        let (account_count, note) = match key_index < KEYS_MAX {
+            true => (2, value),
+            false => (ACCOUNTS_PER_KEY, Bytes::new()),
         };
+        let update = |node, offset| bank::Update {
+            node,
+            // Large numbers have long encodings.
+            account: u64::MAX - key_index * ACCOUNTS_PER_KEY - offset,
+            delta: if offset % 2 == 0 { 1 << 30 } else { -1 << 30 },
+        };
+        let updates = self
+            .nodes
+            .iter()
+            .flat_map(|node| (0..account_count).map(move |offset| update(node.id, offset)));
+        bank::Operation::Transfer {
+            age: key_index,
+            updates: updates.collect(),
+            note,
+        }
+    }
+
+    /// Makes one attempt to write. An aborted transfer counts as a failure.
+    async fn try_write(&self, sessions: &SessionPool, body: Bytes) -> Result<(), String> {
+        let response = sessions.call(body).await;
+        let response = response.map_err(|error| error.to_string())?;
+        match bank::Outcome::decode(response) {
+            Ok(bank::Outcome::Aborted { reason, .. }) if self.is_bank => {
+                Err(format!("aborted: {}", String::from_utf8_lossy(&reason)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn put(&self, key_index: u64) -> Result<(), Violation> {
+        let body = self.write_call(key_index);
         let (world, sessions) = (
             &self.main_cluster.world,
             &self.sessions[key_index as usize % self.sessions.len()],
         );
         let deadline = world.elapsed() + LIVENESS_TIMEOUT / 4;
-        while let Err(error) = sessions.call(body.clone()).await {
+        while let Err(error) = self.try_write(sessions, body.clone()).await {
             if world.elapsed() >= deadline {
                 let free_bytes: Vec<_> = self
                     .nodes
