@@ -206,8 +206,8 @@ pub enum BackupError {
 /// Whether `file` begins with `magic`. False if it cannot be read.
 fn has_magic(file: &Path, magic: [u8; 8]) -> bool {
     let mut prefix = [0; 8];
-    let read = File::open(file).and_then(|mut file| file.read_exact(&mut prefix));
-    read.is_ok() && prefix == magic
+    let read_result = File::open(file).and_then(|mut file| file.read_exact(&mut prefix));
+    read_result.is_ok() && prefix == magic
 }
 
 /// Builds the error of a failed I/O operation on a backup file, for `map_err`.
@@ -298,21 +298,22 @@ impl Client {
         options: &BackupOptions,
         progress: Observer<'_>,
     ) -> Result<Backup, BackupError> {
-        let (target, unresponsive) = (AsyncTarget::create(file)?, UnresponsiveNodes::default());
-        let copy = self.copy_group(&target, 0, options, progress, &unresponsive);
+        let (target, unresponsive_nodes) =
+            (AsyncTarget::create(file)?, UnresponsiveNodes::default());
+        let copy = self.copy_group(&target, 0, options, progress, &unresponsive_nodes);
         let (backup, _) = copy.await?;
         Ok(backup.moved_to(&target.run_blocking(Target::publish).await?))
     }
 
-    /// Appends a snapshot of this client's group to `target`, whose length is `start`. Returns the
+    /// Appends a snapshot of this client's group to `target`, whose length is `start_offset`. Returns the
     /// snapshot and the new length.
     async fn copy_group(
         &self,
         target: &AsyncTarget,
-        start: u64,
+        start_offset: u64,
         options: &BackupOptions,
         observer: Observer<'_>,
-        unresponsive: &UnresponsiveNodes,
+        unresponsive_nodes: &UnresponsiveNodes,
     ) -> Result<(Backup, u64), BackupError> {
         observer(BackupProgress::AwaitingLeader);
         let timeout = options.patience.min(LEADER_TIMEOUT);
@@ -320,11 +321,11 @@ impl Client {
             client: self,
             options,
             observer,
-            unresponsive,
-            min_index: self.acknowledged_index(timeout, unresponsive).await?,
+            unresponsive_nodes,
+            min_index: self.acknowledged_index(timeout, unresponsive_nodes).await?,
             tried_nodes: BTreeSet::new(),
         };
-        download.run(target, start).await
+        download.run(target, start_offset).await
     }
 
     /// Returns an index that covers every write acknowledged so far. Commits a new entry by opening
@@ -332,7 +333,7 @@ impl Client {
     async fn acknowledged_index(
         &self,
         timeout: Duration,
-        unresponsive: &UnresponsiveNodes,
+        unresponsive_nodes: &UnresponsiveNodes,
     ) -> Result<Index, BackupError> {
         let id = crate::random::bytes().map_err(|source| BackupError::Io {
             file: PathBuf::new(),
@@ -344,7 +345,7 @@ impl Client {
         // An unresponsive node is skipped only at first, because it may have returned.
         let first_responsive_from = |node| {
             let is_skipped =
-                |node| unresponsive.contains(node) && started_at.elapsed() < RESPONSE_TIMEOUT;
+                |node| unresponsive_nodes.contains(node) && started_at.elapsed() < RESPONSE_TIMEOUT;
             let rotation = iter::successors(Some(node), |node| Some(self.after(*node)));
             let candidate = rotation
                 .take(self.nodes().count())
@@ -353,7 +354,7 @@ impl Client {
         };
         let next_responsive = |node| first_responsive_from(self.after(node));
         let mut node = first_responsive_from(self.preferred_node().ok_or(BackupError::NoLeader)?);
-        let mut without_group_zero = BTreeSet::new();
+        let mut nodes_without_group_zero = BTreeSet::new();
         // A leader that cannot commit because its disk is full.
         let mut disk_full_leader: Option<NodeId> = None;
         loop {
@@ -362,12 +363,13 @@ impl Client {
             disk_full_leader =
                 disk_full_leader.filter(|disk_full_leader| *disk_full_leader != node);
             let open_result = open_call.await;
-            unresponsive.record_result(node, &open_result);
+            unresponsive_nodes.record_result(node, &open_result);
             node = match open_result {
                 Ok(Answer::Refused(Refusal::NotLeader(Some(leader)))) if leader != node => leader,
                 // Check the status after any response: a node without a log would reject this call
                 // forever.
-                Ok(response) => match (self.fetch_status(node, unresponsive).await, response) {
+                Ok(response) => match (self.fetch_status(node, unresponsive_nodes).await, response)
+                {
                     (Ok(Some(status)), Answer::Done(_)) if status.is_leader => {
                         return Ok(Index(status.applied));
                     }
@@ -379,8 +381,11 @@ impl Client {
                     }
                     // Other nodes may have group 0.
                     (Err(BackupError::NoGroup), _) => {
-                        without_group_zero.insert(node);
-                        if self.nodes().all(|node| without_group_zero.contains(&node)) {
+                        nodes_without_group_zero.insert(node);
+                        if self
+                            .nodes()
+                            .all(|node| nodes_without_group_zero.contains(&node))
+                        {
                             return Err(BackupError::NoGroup);
                         }
                         next_responsive(node)
@@ -395,10 +400,12 @@ impl Client {
                     let reason = format!("node {leader} leads, and its disk is full");
                     return Err(BackupError::NotKept(reason));
                 }
-                return Err(match 2 * without_group_zero.len() > self.nodes().count() {
-                    true => BackupError::NoGroup,
-                    false => BackupError::NoLeader,
-                });
+                return Err(
+                    match 2 * nodes_without_group_zero.len() > self.nodes().count() {
+                        true => BackupError::NoGroup,
+                        false => BackupError::NoLeader,
+                    },
+                );
             }
             sleep(RETRY_DELAY / 10).await;
         }
@@ -412,10 +419,10 @@ impl Client {
     async fn fetch_status(
         &self,
         node: NodeId,
-        unresponsive: &UnresponsiveNodes,
+        unresponsive_nodes: &UnresponsiveNodes,
     ) -> Result<Option<NodeStatus>, BackupError> {
         let text = self.inspect(node, RESPONSE_TIMEOUT).await;
-        unresponsive.record_result(node, &text);
+        unresponsive_nodes.record_result(node, &text);
         text.map_or(Ok(None), |text| parse_node_status(node, &text))
     }
 }
@@ -431,19 +438,31 @@ mod tests {
     #[test]
     fn a_node_without_a_log_is_distinguished_from_a_starting_node() {
         let parse_status = |status: &str| parse_node_status(NodeId(1), status);
-        let paxos = parse_status(r#"{ "status": "Status { … }", "log": null }"#);
-        assert!(matches!(paxos, Err(BackupError::NothingKept)), "{paxos:?}");
-        for unknown in [r#"{ "status": "", "log": null }"#, "{}", "no JSON"] {
-            assert!(matches!(parse_status(unknown), Ok(None)), "{unknown}");
+        let paxos_result = parse_status(r#"{ "status": "Status { … }", "log": null }"#);
+        assert!(
+            matches!(paxos_result, Err(BackupError::NothingKept)),
+            "{paxos_result:?}"
+        );
+        for incomplete_status in [r#"{ "status": "", "log": null }"#, "{}", "no JSON"] {
+            assert!(
+                matches!(parse_status(incomplete_status), Ok(None)),
+                "{incomplete_status}"
+            );
         }
         // Multi-group nodes.
-        let groups = parse_status(r#"{ "groups": [{ "group": 7 }, { "group": 9 }] }"#);
-        assert!(matches!(groups, Err(BackupError::NoGroup)), "{groups:?}");
-        for unknown in [
+        let groups_result = parse_status(r#"{ "groups": [{ "group": 7 }, { "group": 9 }] }"#);
+        assert!(
+            matches!(groups_result, Err(BackupError::NoGroup)),
+            "{groups_result:?}"
+        );
+        for incomplete_status in [
             r#"{ "groups": [{ "group": 0 }, { "group": 9 }] }"#,
             r#"{ "groups": [] }"#,
         ] {
-            assert!(matches!(parse_status(unknown), Ok(None)), "{unknown}");
+            assert!(
+                matches!(parse_status(incomplete_status), Ok(None)),
+                "{incomplete_status}"
+            );
         }
         let leader =
             parse_status(r#"{ "status": "…", "log": { "role": "leader", "applied": 7 } }"#);
@@ -501,8 +520,11 @@ mod tests {
         let identity = ca.issue(Role::Operator).unwrap();
         let leader = r#"{ "version": "0.1.1", "log": { "role": "leader", "applied": 7 } }"#;
         let follower = r#"{ "version": "0.1.1", "log": { "role": "follower", "applied": 7 } }"#;
-        let old = r#"{ "log": { "role": "follower", "applied": 9 } }"#;
-        for (statuses, source) in [([leader, follower, old], 2), ([leader, old, old], 1)] {
+        let old_follower = r#"{ "log": { "role": "follower", "applied": 9 } }"#;
+        for (statuses, expected_source) in [
+            ([leader, follower, old_follower], 2),
+            ([leader, old_follower, old_follower], 1),
+        ] {
             let nodes = [1, 2, 3].map(|id| bind(id, ca.issue(Role::Node(NodeId(id))).unwrap()));
             for (node, status) in nodes.iter().zip(statuses) {
                 node.serve_groups(Box::new(move || status.into()));
@@ -514,11 +536,11 @@ mod tests {
                 client: &operator,
                 options: &BackupOptions::default(),
                 observer: &|_| {},
-                unresponsive: &UnresponsiveNodes::default(),
+                unresponsive_nodes: &UnresponsiveNodes::default(),
                 min_index: Index(7),
                 tried_nodes: BTreeSet::new(),
             };
-            assert_eq!(download.best_source().await, Some(NodeId(source)));
+            assert_eq!(download.best_source().await, Some(NodeId(expected_source)));
         }
     }
 

@@ -53,12 +53,13 @@ impl ChecksumReport {
 
     /// The checksum of more than half of the members, and one member that has it.
     fn majority(&self) -> Option<(NodeId, u64)> {
-        let count = |value| {
+        let count_with_checksum = |value| {
             self.known_checksums()
                 .filter(|(_, other)| *other == value)
                 .count()
         };
-        let is_majority = |(_, value): &(NodeId, u64)| 2 * count(*value) > self.replicas.len();
+        let is_majority =
+            |(_, value): &(NodeId, u64)| 2 * count_with_checksum(*value) > self.replicas.len();
         self.known_checksums().find(is_majority)
     }
 
@@ -295,10 +296,13 @@ enum Progress {
 
 fn checksum_progress(status: &Value, index: Index) -> Progress {
     let unknown = |reason: &str| Progress::Finished(Err(reason.to_owned()));
-    let Some(recent) = status["checksums"]["recent"].as_array() else {
+    let Some(recent_records) = status["checksums"]["recent"].as_array() else {
         return unknown("the node has no replica that supports checksums; upgrade or start it");
     };
-    let Some(record) = recent.iter().find(|record| record["index"] == index.0) else {
+    let Some(record) = recent_records
+        .iter()
+        .find(|record| record["index"] == index.0)
+    else {
         return match status["log"]["applied"].as_u64() >= Some(index.0) {
             true => unknown("the node passed this index in a snapshot or a restart; try again"),
             false => Progress::Waiting("the node has not applied this index yet"),
@@ -325,8 +329,8 @@ mod tests {
             index: Index(9),
             replicas: (1..).map(NodeId).zip(checksums).collect(),
         };
-        let last = report.to_string().lines().last().unwrap().to_owned();
-        (report.all_agree(), last)
+        let last_line = report.to_string().lines().last().unwrap().to_owned();
+        (report.all_agree(), last_line)
     }
 
     #[test]

@@ -176,26 +176,29 @@ impl ClusterDir {
             dir: self.dir.clone(),
             source,
         };
-        let staging = Self {
+        let staging_dir = Self {
             dir: atomic_rename::temporary_path(&self.dir),
             ..self.clone()
         };
         // It holds all keys and data, so only its owner may read it.
         let mut dir_builder = fs::DirBuilder::new();
-        let create_result = dir_builder.recursive(true).mode(0o700).create(&staging.dir);
+        let create_result = dir_builder
+            .recursive(true)
+            .mode(0o700)
+            .create(&staging_dir.dir);
         create_result.map_err(io_error)?;
-        let populate_result = staging
+        let populate_result = staging_dir
             .populate()
             .map_err(E::from)
-            .and_then(|()| seed(&staging));
+            .and_then(|()| seed(&staging_dir));
         let rename_result = populate_result.and_then(|()| {
-            match atomic_rename::rename_durably(&staging.dir, &self.dir) {
-                Err(_) if self.dir.exists() && staging.dir.exists() => Ok(false),
+            match atomic_rename::rename_durably(&staging_dir.dir, &self.dir) {
+                Err(_) if self.dir.exists() && staging_dir.dir.exists() => Ok(false),
                 rename_result => Ok(rename_result.map(|()| true).map_err(io_error)?),
             }
         });
         if !matches!(rename_result, Ok(true)) {
-            let _ = fs::remove_dir_all(&staging.dir);
+            let _ = fs::remove_dir_all(&staging_dir.dir);
         }
         rename_result
     }
@@ -209,8 +212,8 @@ impl ClusterDir {
         let cluster = ClusterId(u128::from_le_bytes(id));
         let authority = ClusterCa::generate(cluster)?;
         authority.save(&self.dir)?;
-        let nodes = self.addresses.keys().copied().map(Role::Node);
-        for role in nodes.chain([Role::Client, Role::Operator]) {
+        let node_roles = self.addresses.keys().copied().map(Role::Node);
+        for role in node_roles.chain([Role::Client, Role::Operator]) {
             let (certificate, key) = self.identity_paths(role);
             authority.issue(role)?.save(&certificate, &key)?;
         }
@@ -492,8 +495,8 @@ mod tests {
     /// Containers that share a volume race in the same way, and all have process ID 1.
     #[test]
     fn threads_that_create_the_same_directory_concurrently_get_one_cluster() {
-        let temp = tempfile::tempdir().unwrap();
-        let dir = temp.path().join("cluster");
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir.path().join("cluster");
         let addresses = ["127.0.0.1:1".parse().unwrap()];
         let barrier = Barrier::new(8);
         thread::scope(|scope| {
@@ -511,10 +514,13 @@ mod tests {
 
     #[test]
     fn open_creates_nothing() {
-        let temp = tempfile::tempdir().unwrap();
-        let dir = temp.path().join("cluster");
-        let opened = ClusterDir::open(&dir, &[]);
-        assert!(matches!(opened, Err(ClusterDirError::NoCluster { .. })));
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir.path().join("cluster");
+        let open_result = ClusterDir::open(&dir, &[]);
+        assert!(matches!(
+            open_result,
+            Err(ClusterDirError::NoCluster { .. })
+        ));
         assert!(!dir.exists());
         ClusterDir::open_or_create(&dir, &[]).unwrap();
         ClusterDir::open(&dir, &[])
@@ -526,8 +532,8 @@ mod tests {
     /// Shell completion appends a slash to directory names.
     #[test]
     fn a_directory_with_a_trailing_slash_is_created() {
-        let temp = tempfile::tempdir().unwrap();
-        let parent = temp.path().join("parent");
+        let temp_dir = tempfile::tempdir().unwrap();
+        let parent = temp_dir.path().join("parent");
         let with_trailing_slash = parent.join("cluster/");
         let addresses = ["127.0.0.1:1".parse().unwrap()];
         let cluster = ClusterDir::open_or_create(&with_trailing_slash, &addresses).unwrap();

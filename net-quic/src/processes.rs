@@ -36,9 +36,9 @@ pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
     // Concurrent test processes start at different ports.
     let start_offset = std::process::id().wrapping_mul(499);
     let candidates = NON_EPHEMERAL_PORTS.filter_map(|_| {
-        let number = start_offset.wrapping_add(NEXT_OFFSET.fetch_add(1, Relaxed));
+        let offset = start_offset.wrapping_add(NEXT_OFFSET.fetch_add(1, Relaxed));
         let port = NON_EPHEMERAL_PORTS.start
-            + number % (NON_EPHEMERAL_PORTS.end - NON_EPHEMERAL_PORTS.start);
+            + offset % (NON_EPHEMERAL_PORTS.end - NON_EPHEMERAL_PORTS.start);
         let port = u16::try_from(port).expect("a port");
         // Some tests use the port for TCP.
         TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()?;
@@ -136,8 +136,8 @@ fn is_up_to_date(program: &Path) -> bool {
 
 /// Derives an example's path from that of the test, which is in `PROFILE/deps/`, or since Rust
 /// 1.100 in `PROFILE/build/PACKAGE/HASH/out/`. This does not work with a separate `build-dir`.
-fn built_example_path(test: &Path, name: &str) -> Option<PathBuf> {
-    let mut directories = test.ancestors().skip(1);
+fn built_example_path(test_executable: &Path, name: &str) -> Option<PathBuf> {
+    let mut directories = test_executable.ancestors().skip(1);
     let tests_dir = directories
         .find(|directory| directory.ends_with("deps") || directory.ends_with("build"))?;
     Some(tests_dir.parent()?.join("examples").join(name))
@@ -217,18 +217,18 @@ impl Processes {
         }
     }
 
-    /// Creates a cluster in the temporary directory, and starts all nodes. `test` becomes part of
+    /// Creates a cluster in the temporary directory, and starts all nodes. `test_name` becomes part of
     /// the directory's name.
     ///
     /// # Panics
     /// If the directory cannot be created, or a process cannot be started.
     #[must_use]
-    pub fn start(example: PathBuf, test: &str, node_count: u16) -> Self {
+    pub fn start(example: PathBuf, test_name: &str, node_count: u16) -> Self {
         let name = example.file_name().unwrap_or_default().to_string_lossy();
-        let temp = TempDir::with_prefix(format!("{name}-{test}-"));
-        let temp = temp.expect("the temporary directory is writable");
-        let mut processes = Self::new(example, temp.path().join("cluster"), node_count);
-        processes.temp = Some(temp);
+        let temp_dir = TempDir::with_prefix(format!("{name}-{test_name}-"));
+        let temp_dir = temp_dir.expect("the temporary directory is writable");
+        let mut processes = Self::new(example, temp_dir.path().join("cluster"), node_count);
+        processes.temp = Some(temp_dir);
         (1..=node_count).for_each(|node| processes.run(NodeId(node)));
         processes
     }
@@ -271,8 +271,8 @@ impl Processes {
     /// If the process status cannot be read.
     #[doc(alias = "has_exited")]
     pub fn has_ended(&self, node: NodeId) -> bool {
-        let mut running = self.running();
-        let child = running.get_mut(&node);
+        let mut running_nodes = self.running();
+        let child = running_nodes.get_mut(&node);
         child.is_none_or(|child| !child.is_running())
     }
 

@@ -86,7 +86,7 @@ type StateFactory<S> = dyn Fn(&ClusterDir, NodeId) -> S + Send + Sync;
 pub struct TestCluster<A: LogProtocol, S> {
     dir: ClusterDir,
     /// Removed after `drop` has closed the disks.
-    temp: TestDir,
+    test_dir: TestDir,
     make_state: Box<StateFactory<S>>,
     nodes: BTreeMap<NodeId, ReplicaNode<A>>,
     /// `None` only during `drop`.
@@ -103,7 +103,7 @@ impl<A: LogProtocol, S> fmt::Debug for TestCluster<A, S> {
 }
 
 impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluster<A, S> {
-    /// Starts nodes 1 to `nodes`, each with a new state. Does not wait for the election; a client
+    /// Starts nodes 1 to `node_count`, each with a new state. Does not wait for the election; a client
     /// does.
     ///
     /// `make_state` is called at each start of a node. Open an on-disk state there, at a per-node path
@@ -112,22 +112,22 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
     /// # Panics
     /// If a node does not start.
     pub async fn start(
-        nodes: u16,
+        node_count: u16,
         make_state: impl Fn(&ClusterDir, NodeId) -> S + Send + Sync + 'static,
     ) -> Self {
-        let temp = TestDir::new(nodes);
+        let test_dir = TestDir::new(node_count);
         let runtime = Builder::new_multi_thread()
-            .worker_threads(THREADS_PER_NODE * usize::from(nodes))
+            .worker_threads(THREADS_PER_NODE * usize::from(node_count))
             .enable_all()
             .build();
         let mut cluster = Self {
-            dir: ClusterDir::clone(&temp).with_snapshot_every(SNAPSHOT_BYTES),
-            temp,
+            dir: ClusterDir::clone(&test_dir).with_snapshot_every(SNAPSHOT_BYTES),
+            test_dir,
             make_state: Box::new(make_state),
             nodes: BTreeMap::new(),
             runtime: Some(runtime.expect("the system has threads left")),
         };
-        for node in 1..=nodes {
+        for node in 1..=node_count {
             cluster.run(NodeId(node)).await;
         }
         cluster
@@ -144,7 +144,7 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
             "node {node} was started before: call `stop` first, or `ended` if it ends by itself"
         );
         let (dir, state) = (self.dir.clone(), (self.make_state)(&self.dir, node));
-        let settings = self.temp.small_settings::<A>(node);
+        let settings = self.test_dir.small_settings::<A>(node);
         let start_task = self
             .runtime()
             .spawn(async move { dir.start_with(settings, dir.log_limits(), state).await });
@@ -161,8 +161,8 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
     /// # Panics
     /// If the node is not running, or has failed.
     pub async fn stop(&mut self, node: NodeId) {
-        let running = self.take_node(node);
-        let shutdown_result = self.runtime().spawn(running.shutdown()).await;
+        let replica = self.take_node(node);
+        let shutdown_result = self.runtime().spawn(replica.shutdown()).await;
         let shutdown_result = shutdown_result.expect("a shutdown does not panic");
         shutdown_result.unwrap_or_else(|error| panic!("node {node}: {}", crate::explain(&error)));
     }
@@ -176,17 +176,17 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
     /// If the node was not started.
     #[doc(alias = "wait_for_exit")]
     pub async fn ended(&mut self, node: NodeId) -> Result<(), NodeError> {
-        let running = self.nodes.get_mut(&node);
-        let running = running.unwrap_or_else(|| panic!("node {node} does not run"));
+        let replica = self.nodes.get_mut(&node);
+        let replica = replica.unwrap_or_else(|| panic!("node {node} does not run"));
         // Remove the node only afterwards, because the caller may cancel this future.
-        let result = running.wait().await;
+        let result = replica.wait().await;
         drop(self.take_node(node));
         result
     }
 
     fn take_node(&mut self, node: NodeId) -> ReplicaNode<A> {
-        let running = self.nodes.remove(&node);
-        running.unwrap_or_else(|| panic!("node {node} does not run"))
+        let replica = self.nodes.remove(&node);
+        replica.unwrap_or_else(|| panic!("node {node} does not run"))
     }
 
     fn runtime(&self) -> &Runtime {
@@ -207,8 +207,8 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
     /// If the node is not running.
     #[must_use]
     pub fn node(&self, node: NodeId) -> &ReplicaNode<A> {
-        let running = self.nodes.get(&node);
-        running.unwrap_or_else(|| panic!("node {node} does not run"))
+        let replica = self.nodes.get(&node);
+        replica.unwrap_or_else(|| panic!("node {node} does not run"))
     }
 
     /// Waits until a running node leads, and returns it.
@@ -231,10 +231,10 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
             {
                 return leader;
             }
-            let running = self.nodes.keys();
+            let running_nodes = self.nodes.keys();
             assert!(
                 started_at.elapsed() < LEADER_TIMEOUT,
-                "no node leads; these run: {running:?}"
+                "no node leads; these run: {running_nodes:?}"
             );
             sleep(Duration::from_millis(1)).await;
         }
@@ -243,11 +243,11 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
 
 /// Waits until each node has stopped or reached the highest applied index.
 fn wait_until_caught_up<A: LogProtocol>(nodes: &BTreeMap<NodeId, ReplicaNode<A>>) {
-    let applied = |node: &ReplicaNode<A>| node.progress().applied;
-    let applied_max = nodes.values().map(applied).max().unwrap_or_default();
+    let applied_index = |node: &ReplicaNode<A>| node.progress().applied;
+    let applied_max = nodes.values().map(applied_index).max().unwrap_or_default();
     let started_at = Instant::now();
     for node in nodes.values() {
-        while applied(node) < applied_max
+        while applied_index(node) < applied_max
             && !has_stopped(node)
             && started_at.elapsed() < SHUTDOWN_TIMEOUT
         {

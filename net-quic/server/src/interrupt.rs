@@ -251,16 +251,16 @@ impl Handler {
 /// # Errors
 /// If the signals cannot be handled.
 pub fn stoppable<T>(work: impl FnOnce(&AtomicBool) -> T) -> anyhow::Result<T> {
-    let stopped = Arc::new(AtomicBool::new(false));
+    let stop_requested = Arc::new(AtomicBool::new(false));
     let runtime = background_runtime()?;
     // Install the handlers now, not only once the task runs.
     let mut signals = runtime.block_on(async { StopSignals::new() })?;
-    let stop = Arc::clone(&stopped);
+    let stop_flag = Arc::clone(&stop_requested);
     runtime.spawn(async move {
         signals.recv_any().await;
-        stop.store(true, SeqCst);
+        stop_flag.store(true, SeqCst);
     });
-    Ok(work(&stopped))
+    Ok(work(&stop_requested))
 }
 
 /// Runs a long computation that needs no clean-up on its own thread. Unlike with tokio's

@@ -100,7 +100,7 @@ impl Activity {
             loop {
                 match step_rx.recv_timeout(next_report_at.saturating_duration_since(Instant::now()))
                 {
-                    Ok(next) => step = next,
+                    Ok(next_step) => step = next_step,
                     Err(RecvTimeoutError::Timeout) => {}
                     Err(RecvTimeoutError::Disconnected) => return,
                 }
@@ -125,17 +125,19 @@ impl Activity {
     }
 }
 
-/// Returns a function that reports how many of `total` groups `command` has changed. The reports
+/// Returns a function that reports how many of `group_count` groups `command` has changed. The reports
 /// start with its first call and end when it is dropped. A single group needs none.
 pub(crate) fn group_progress_reporter(
     command: &'static str,
-    total: usize,
+    group_count: usize,
 ) -> impl Fn(usize) + Sync {
     let activity = OnceLock::new();
     move |groups_changed| {
-        if total > 1 {
+        if group_count > 1 {
             let activity = activity.get_or_init(|| Activity::begin(command, "starting"));
-            activity.step(format_args!("{groups_changed} of {total} groups changed"));
+            activity.step(format_args!(
+                "{groups_changed} of {group_count} groups changed"
+            ));
         }
     }
 }
@@ -163,14 +165,14 @@ mod tests {
 
     #[test]
     fn a_blocked_operation_repeats_its_step_and_a_quick_one_prints_nothing() {
-        let (blocked, line_rx) = activity(Duration::from_millis(1));
+        let (blocked_activity, line_rx) = activity(Duration::from_millis(1));
         assert!(line_rx.iter().take(2).eq(["first", "first"]));
-        blocked.step("second");
+        blocked_activity.step("second");
         assert!(line_rx.iter().any(|line| line == "second"));
 
-        let (quick, line_rx) = activity(Duration::from_secs(3600));
-        quick.step("second");
-        drop(quick);
+        let (quick_activity, line_rx) = activity(Duration::from_secs(3600));
+        quick_activity.step("second");
+        drop(quick_activity);
         assert_eq!(line_rx.iter().count(), 0);
     }
 }

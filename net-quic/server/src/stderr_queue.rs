@@ -79,8 +79,8 @@ impl LineCounts {
 
     fn pending(&self) -> usize {
         // Read these first, so that they never exceed the submitted lines.
-        let finished = self.written.load(SeqCst) + self.dropped();
-        self.submitted.load(SeqCst) - finished
+        let finished_lines = self.written.load(SeqCst) + self.dropped();
+        self.submitted.load(SeqCst) - finished_lines
     }
 }
 
@@ -136,18 +136,19 @@ impl<W: Write> Write for Sink<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         // If the terminal or pipe is gone, there is no other place to report that.
         let _ = self.output.write_all(line);
-        let written = self.counts.written.load(SeqCst) + 1;
-        let is_due = self.counts.pending() == 1 || written.is_multiple_of(REPORT_INTERVAL_LINES);
-        let dropped = self.counts.dropped();
-        if is_due && dropped > self.reported_drops {
+        let written_lines = self.counts.written.load(SeqCst) + 1;
+        let is_due =
+            self.counts.pending() == 1 || written_lines.is_multiple_of(REPORT_INTERVAL_LINES);
+        let dropped_lines = self.counts.dropped();
+        if is_due && dropped_lines > self.reported_drops {
             let report = format!(
                 "warning: {} log lines were dropped because standard error was not read in time\n",
-                dropped - self.reported_drops
+                dropped_lines - self.reported_drops
             );
             let _ = self.output.write_all(report.as_bytes());
-            self.reported_drops = dropped;
+            self.reported_drops = dropped_lines;
         }
-        self.counts.written.store(written, SeqCst);
+        self.counts.written.store(written_lines, SeqCst);
         Ok(line.len())
     }
 

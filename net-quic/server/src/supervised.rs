@@ -79,30 +79,30 @@ pub struct DiskAnswer {
 ///
 /// # Errors
 /// When the parent has died before the call.
-pub fn die_with(parent: u32) -> anyhow::Result<()> {
+pub fn die_with(parent_pid: u32) -> anyhow::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
         .context("asking to be killed with the parent")?;
-    if !is_parent(parent) {
-        bail!("process {parent}, which started this node, has exited");
+    if !is_parent(parent_pid) {
+        bail!("process {parent_pid}, which started this node, has exited");
     }
     if !cfg!(target_os = "linux") {
-        watch_parent(parent)?;
+        watch_parent(parent_pid)?;
     }
     Ok(())
 }
 
-fn is_parent(process: u32) -> bool {
-    getppid().is_some_and(|pid| pid.as_raw_nonzero().get().unsigned_abs() == process)
+fn is_parent(process_id: u32) -> bool {
+    getppid().is_some_and(|pid| pid.as_raw_nonzero().get().unsigned_abs() == process_id)
 }
 
 /// Starts a thread that kills this process once it has been reparented.
 ///
 /// The thread does not run while the node is stopped. But each node has its own process group, and
 /// POSIX sends SIGHUP and SIGCONT to a group with a stopped member when the group becomes orphaned.
-fn watch_parent(parent: u32) -> anyhow::Result<()> {
+fn watch_parent(parent_pid: u32) -> anyhow::Result<()> {
     let watch = move || {
-        while is_parent(parent) {
+        while is_parent(parent_pid) {
             std::thread::sleep(PARENT_CHECK_INTERVAL);
         }
         let _ = kill_process(getpid(), Signal::KILL);
@@ -202,10 +202,10 @@ mod tests {
             .expect("there is a shell");
         let output = BufReader::new(shell.stdout.take().expect("it is piped"));
         let mut lines = output.lines().map_while(Result::ok);
-        let watching = lines.find(|line| line.starts_with("watching"));
+        let watching_line = lines.find(|line| line.starts_with("watching"));
         // `wait` closes the shell's input.
         shell.wait().expect("it exits");
-        assert_eq!(watching.as_deref(), Some("watching"));
+        assert_eq!(watching_line.as_deref(), Some("watching"));
         assert_eq!(lines.next(), None);
     }
 }

@@ -38,7 +38,7 @@ mod tests {
 
     #[test]
     fn bars_and_colours_are_for_terminals_that_can_show_them() {
-        for (is_terminal, term, no_color, bars, colours) in [
+        for (is_terminal, term, no_color, expects_bars, expects_colours) in [
             (true, Some("xterm"), None, true, true),
             (true, None, Some(""), true, true),
             (true, Some("xterm"), Some("1"), true, false),
@@ -48,7 +48,11 @@ mod tests {
             let [term_value, no_color_value] = [term, no_color].map(|value| value.map(OsStr::new));
             let terminal = Terminal::new(is_terminal, term_value, no_color_value);
             let capabilities = (terminal.supports_progress_bars, terminal.has_colours);
-            assert_eq!(capabilities, (bars, colours), "{term:?}, {no_color:?}");
+            assert_eq!(
+                capabilities,
+                (expects_bars, expects_colours),
+                "{term:?}, {no_color:?}"
+            );
         }
     }
 }

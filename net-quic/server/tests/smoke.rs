@@ -33,9 +33,9 @@ fn run_until_success(dir: &Path, line: &str) -> String {
     })
 }
 
-/// Runs `init` or its alias for `nodes` nodes, and returns its output.
-fn init(dir: &Path, args: &str, nodes: usize) -> String {
-    let addresses = free_addresses(nodes);
+/// Runs `init` or its alias for `node_count` nodes, and returns its output.
+fn init(dir: &Path, args: &str, node_count: usize) -> String {
+    let addresses = free_addresses(node_count);
     let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
     let output = run(dir, &format!("{args} --at {}", addresses.join(",")));
     assert!(output.status.success(), "{output:?}");

@@ -54,7 +54,7 @@ pub(super) struct Download<'a> {
     pub(super) client: &'a Client,
     pub(super) options: &'a BackupOptions,
     pub(super) observer: Observer<'a>,
-    pub(super) unresponsive: &'a UnresponsiveNodes,
+    pub(super) unresponsive_nodes: &'a UnresponsiveNodes,
     /// The backup has to cover this index.
     pub(super) min_index: Index,
     /// Nodes that have been the source, including the current one.
@@ -62,13 +62,13 @@ pub(super) struct Download<'a> {
 }
 
 impl Download<'_> {
-    /// Appends the group's snapshot to `target`, whose length is `start`, and verifies it. Returns
+    /// Appends the group's snapshot to `target`, whose length is `start_offset`, and verifies it. Returns
     /// it and the new length. Tries each node at most once, and returns the error of the last one
     /// if all fail.
     pub(super) async fn run(
         mut self,
         target: &AsyncTarget,
-        start: u64,
+        start_offset: u64,
     ) -> Result<(Backup, u64), BackupError> {
         let mut node = match self.options.node {
             Some(node) => node,
@@ -76,22 +76,22 @@ impl Download<'_> {
         };
         loop {
             self.tried_nodes.insert(node);
-            let error = match self.download_from(node, target, start).await {
+            let error = match self.download_from(node, target, start_offset).await {
                 Err(error) if is_fault_of_source(&error) => error,
                 result => return result,
             };
             if NodeBug::SingleBackupSource.is_planted() {
                 return Err(error);
             }
-            let Some(next) = self.next_source().await else {
+            let Some(next_node) = self.next_source().await else {
                 return Err(error);
             };
             (self.observer)(BackupProgress::SourceFailed(node, &error));
             // Snapshots of two nodes differ, so the copy cannot resume.
             target
-                .run_blocking(move |target| target.truncate(start))
+                .run_blocking(move |target| target.truncate(start_offset))
                 .await?;
-            node = next;
+            node = next_node;
         }
     }
 
@@ -99,10 +99,10 @@ impl Download<'_> {
         &self,
         node: NodeId,
         target: &AsyncTarget,
-        start: u64,
+        start_offset: u64,
     ) -> Result<(Backup, u64), BackupError> {
         let (client, min_index) = (self.client, self.min_index);
-        let mut abandoned = pin!(self.until_abandoned(node));
+        let mut abandon_signal = pin!(self.until_abandoned(node));
         (self.observer)(BackupProgress::Preparing(node));
         let snapshot_request = |id| ClientRequest::KeepBackup {
             id,
@@ -111,7 +111,7 @@ impl Download<'_> {
         let manifest = tokio::select! {
             biased;
             manifest = client.request_backup(node, self.options.patience, snapshot_request) => manifest?,
-            error = &mut abandoned => return Err(error),
+            error = &mut abandon_signal => return Err(error),
         };
         let manifest = Manifest::take(&mut Decoder::new(manifest));
         let manifest = manifest.map_err(|_| BackupError::Nonsense(node))?;
@@ -125,19 +125,20 @@ impl Download<'_> {
             client.request_backup(node, timeout, read_request)
         };
         let (source, options) = ((node, manifest.size), self.options);
-        let end = start
+        let end_offset = start_offset
             + copy(
                 target,
                 source,
                 options,
                 self.observer,
-                abandoned,
+                abandon_signal,
                 read_chunk,
             )
             .await?;
         (self.observer)(BackupProgress::Verifying);
-        let backup = target.run_blocking(move |target| target.read_snapshot(start..end));
-        Ok((backup.await?, end))
+        let backup =
+            target.run_blocking(move |target| target.read_snapshot(start_offset..end_offset));
+        Ok((backup.await?, end_offset))
     }
 
     /// Completes when `node` has been unreachable or stuck for too long and has a replacement.
@@ -146,12 +147,12 @@ impl Download<'_> {
         loop {
             sleep(HEALTH_CHECK_INTERVAL).await;
             let status = self.client.inspect(node, RESPONSE_TIMEOUT).await;
-            self.unresponsive.record_result(node, &status);
-            let Some((error, since)) = health.check(status) else {
+            self.unresponsive_nodes.record_result(node, &status);
+            let Some((error, stalled_since)) = health.check(status) else {
                 continue;
             };
             (self.observer)(BackupProgress::Stalled(node, &error));
-            if since.elapsed() >= STALL_TIMEOUT && self.next_source().await.is_some() {
+            if stalled_since.elapsed() >= STALL_TIMEOUT && self.next_source().await.is_some() {
                 return error;
             }
         }
@@ -168,14 +169,14 @@ impl Download<'_> {
     /// Picks the most up-to-date follower with disk space among the untried nodes, or else the
     /// leader.
     pub(super) async fn best_source(&self) -> Option<NodeId> {
-        let untried = self
+        let untried_nodes = self
             .client
             .nodes()
             .filter(|node| !self.tried_nodes.contains(node));
-        let (unresponsive_nodes, responsive_nodes): (Vec<_>, _) =
-            untried.partition(|node| self.unresponsive.contains(*node));
+        let (last_resort_nodes, responsive_nodes): (Vec<_>, _) =
+            untried_nodes.partition(|node| self.unresponsive_nodes.contains(*node));
         match self.best_of(responsive_nodes).await {
-            None => self.best_of(unresponsive_nodes).await,
+            None => self.best_of(last_resort_nodes).await,
             best => best,
         }
     }
@@ -183,14 +184,14 @@ impl Download<'_> {
     async fn best_of(&self, nodes: Vec<NodeId>) -> Option<NodeId> {
         let statuses = nodes
             .into_iter()
-            .map(|node| self.client.fetch_status(node, self.unresponsive));
+            .map(|node| self.client.fetch_status(node, self.unresponsive_nodes));
         let statuses = futures_util::future::join_all(statuses).await;
         // A node of release 0.1.0 can only reject the request. Its advice to upgrade is useful as
         // the first error, but must not replace the error of another node.
         let statuses = statuses.into_iter().flatten().flatten();
-        let usable =
+        let usable_statuses =
             statuses.filter(|status| status.reports_version || self.tried_nodes.is_empty());
-        let best = usable.max_by_key(|status| {
+        let best = usable_statuses.max_by_key(|status| {
             (
                 status.reports_version,
                 !status.disk_full,
@@ -256,29 +257,35 @@ impl SourceHealth {
     }
 }
 
-/// Copies `total` bytes from `node`, unless `abandoned` completes first. `read(offset, timeout)`
+/// Copies `total_bytes` bytes from `node`, unless `abandon_signal` completes first. `read(offset, timeout)`
 /// fetches the next chunk. Returns the number of bytes copied.
 async fn copy<R: Future<Output = Result<Bytes, CallError>>>(
     target: &AsyncTarget,
-    (node, total): (NodeId, u64),
+    (node, total_bytes): (NodeId, u64),
     options: &BackupOptions,
     observer: Observer<'_>,
-    mut abandoned: Pin<&mut impl Future<Output = BackupError>>,
+    mut abandon_signal: Pin<&mut impl Future<Output = BackupError>>,
     read: impl Fn(u64, Duration) -> R,
 ) -> Result<u64, BackupError> {
-    let report = |bytes| observer(BackupProgress::Copying { node, bytes, total });
+    let report = |bytes| {
+        observer(BackupProgress::Copying {
+            node,
+            bytes,
+            total: total_bytes,
+        })
+    };
     let started_at = Instant::now();
     let (mut last_progress_at, mut copied_bytes) = (started_at, 0);
     report(0);
-    while copied_bytes < total {
+    while copied_bytes < total_bytes {
         // A chunk may take minutes on a slow link. A lost connection fails the read immediately.
-        let remaining = options.patience.saturating_sub(last_progress_at.elapsed());
+        let time_remaining = options.patience.saturating_sub(last_progress_at.elapsed());
         // Only the read is ever cancelled. A cancelled write could reach the file during the
         // next attempt.
         let chunk = tokio::select! {
             biased;
-            error = &mut abandoned => return Err(error),
-            chunk = read(copied_bytes, remaining.max(RETRY_DELAY)) => chunk,
+            error = &mut abandon_signal => return Err(error),
+            chunk = read(copied_bytes, time_remaining.max(RETRY_DELAY)) => chunk,
         };
         match chunk {
             Ok(bytes) if bytes.is_empty() => return Err(BackupError::Nonsense(node)),
@@ -316,8 +323,8 @@ mod tests {
             AsyncTarget::create(&directory.path().join("a.backup")).expect("nothing is there");
         let read = |_, timeout| async move {
             let arrival = sleep(Duration::from_secs(120));
-            let arrived = tokio::time::timeout(timeout, arrival).await;
-            arrived.map_err(|_| CallError::Timeout)?;
+            let arrival_result = tokio::time::timeout(timeout, arrival).await;
+            arrival_result.map_err(|_| CallError::Timeout)?;
             Ok::<_, CallError>(Bytes::from_static(&[7; 10]))
         };
         let (options, never_cancelled) = (BackupOptions::default(), pin!(std::future::pending()));
@@ -336,29 +343,29 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_source_is_stalled_while_it_is_unreachable_or_stuck_behind() {
         let mut health = SourceHealth::new(NodeId(2), Index(9));
-        let status = |applied: u64, received: u64| {
-            let snapshots = serde_json::json!({ "receiving": { "bytes": received } });
+        let status = |applied: u64, received_bytes: u64| {
+            let snapshots = serde_json::json!({ "receiving": { "bytes": received_bytes } });
             let status =
                 serde_json::json!({ "log": { "applied": applied }, "snapshots": snapshots });
             Ok(status.to_string())
         };
-        let down = || Err(CallError::Disconnected(NodeId(2)));
+        let disconnected = || Err(CallError::Disconnected(NodeId(2)));
         // The seconds for which it has been stalled, with one check per second.
         for (status, expected) in [
             (status(3, 0), None),
             (status(3, 0), Some(0)),
-            (down(), Some(1)),
+            (disconnected(), Some(1)),
             (status(3, 100), None),
             (status(4, 100), None),
             (Err(CallError::Timeout), None),
             (status(9, 100), None),
             (status(9, 100), None),
-            (down(), Some(0)),
-            (down(), Some(1)),
+            (disconnected(), Some(0)),
+            (disconnected(), Some(1)),
         ] {
-            let stalled = health.check(status.clone());
-            let seconds = stalled.map(|(_, since)| since.elapsed().as_secs());
-            assert_eq!(seconds, expected, "{status:?}");
+            let stall = health.check(status.clone());
+            let stalled_seconds = stall.map(|(_, since)| since.elapsed().as_secs());
+            assert_eq!(stalled_seconds, expected, "{status:?}");
             sleep(HEALTH_CHECK_INTERVAL).await;
         }
     }

@@ -254,8 +254,8 @@ mod tests {
         let second = Target::create(&file).map(|_| ());
         let error = second.expect_err("the first is not finished");
         assert!(error.to_string().contains("another backup"), "{error}");
-        let part = fs::read(&first.temp_path).expect("it is still there");
-        assert_eq!(part, b"the first");
+        let partial_contents = fs::read(&first.temp_path).expect("it is still there");
+        assert_eq!(partial_contents, b"the first");
         drop(first);
         assert!(Target::create(&file).is_ok(), "the first was given up");
     }
@@ -263,8 +263,8 @@ mod tests {
     #[test]
     fn a_directory_is_rejected_before_anything_is_copied() {
         let directory = tempfile::tempdir().unwrap();
-        let rejected = Target::create(directory.path()).map(|_| ());
-        let error = rejected.expect_err("it is no file").to_string();
+        let create_result = Target::create(directory.path()).map(|_| ());
+        let error = create_result.expect_err("it is no file").to_string();
         assert!(error.contains("name a file in it"), "{error}");
         assert!(!atomic_rename::sibling(directory.path(), ".part").exists());
     }
@@ -277,8 +277,8 @@ mod tests {
         let pipe = directory.path().join("pipe");
         let status = std::process::Command::new("mkfifo").arg(&pipe).status();
         assert!(status.expect("it is on every system").success());
-        let rejected = Target::create(&pipe).map(|_| ());
-        let error = rejected.expect_err("it is no file").to_string();
+        let create_result = Target::create(&pipe).map(|_| ());
+        let error = create_result.expect_err("it is no file").to_string();
         assert!(error.contains("name a file"), "{error}");
         assert!(!atomic_rename::sibling(&pipe, ".part").exists());
     }

@@ -159,8 +159,8 @@ impl ClientConnection {
             };
             tokio::select! {
                 () = this.queue.drain(epoch) => {}
-                refused = this.dispatch_responses(frames, &directory) => {
-                    tracing::debug!(node = %this.node, why = %refused.reason, "connection lost");
+                close_reason = this.dispatch_responses(frames, &directory) => {
+                    tracing::debug!(node = %this.node, why = %close_reason.reason, "connection lost");
                 }
                 _ = this.connection.closed() => {}
                 () = this.wait_unused() => {}
@@ -288,7 +288,7 @@ impl ClientConnection {
     ) -> Result<PendingResponse<'_>, CallError> {
         let id = self.next_request_id.fetch_add(1, Relaxed);
         let (sender, receiver) = oneshot::channel();
-        let pending = PendingResponse {
+        let pending_response = PendingResponse {
             connection: self,
             id,
             receiver,
@@ -296,20 +296,20 @@ impl ClientConnection {
         if self.queue.unsent_bytes() > UNSENT_BYTES_MAX {
             let busy = Answer::Refused(Refusal::Busy);
             let _ = sender.send(ClientResponse::from_answer(id, busy));
-            return Ok(pending);
+            return Ok(pending_response);
         }
         let connection_lost = || CallError::Unreachable {
             node: self.node,
             reason: "the connection was lost".into(),
         };
-        let in_flight = match &mut *self.pending_calls() {
+        let calls_in_flight = match &mut *self.pending_calls() {
             Some(pending_calls) => {
                 pending_calls.insert(id, sender);
                 pending_calls.len()
             }
             None => return Err(connection_lost()),
         };
-        if in_flight == 1 {
+        if calls_in_flight == 1 {
             self.liveness.resume();
         }
         let request = request(id);
@@ -326,12 +326,12 @@ impl ClientConnection {
                 });
             }
         }
-        if in_flight < BATCH_WRITES_MIN_CALLS {
+        if calls_in_flight < BATCH_WRITES_MIN_CALLS {
             self.queue.flush();
         } else {
             self.queue.flush_deferred();
         }
-        Ok(pending)
+        Ok(pending_response)
     }
 
     /// Dispatches responses to their callers until the connection is lost.
@@ -340,7 +340,7 @@ impl ClientConnection {
         mut frames: FrameReader,
         directory: &Directory,
     ) -> CloseReason {
-        let mut parts = ResponseAssembler::default();
+        let mut assembler = ResponseAssembler::default();
         let read_loop = async {
             loop {
                 while let Some(frame) = frames.next()? {
@@ -363,15 +363,15 @@ impl ClientConnection {
                         }
                         ClientResponse::Part { id, left, bytes } => {
                             if !self.is_pending(id) {
-                                parts.forget(id);
+                                assembler.forget(id);
                                 continue;
                             }
-                            match parts.add(id, left, &bytes).map_err(decode_failure)? {
-                                Some(complete) => complete,
+                            match assembler.add(id, left, &bytes).map_err(decode_failure)? {
+                                Some(complete_response) => complete_response,
                                 None => continue,
                             }
                         }
-                        complete => complete,
+                        complete_response => complete_response,
                     };
                     let pending_calls = &mut *self.pending_calls();
                     let caller = pending_calls
@@ -450,23 +450,23 @@ pub(crate) mod tests {
     pub(crate) async fn start_udp_proxy(
         mut node_address_rx: watch::Receiver<SocketAddr>,
     ) -> SocketAddr {
-        let local = SocketAddr::from(([127, 0, 0, 1], 0));
-        let client_side_socket = UdpSocket::bind(local).await.unwrap();
-        let node_side_socket = UdpSocket::bind(local).await.unwrap();
+        let bind_address = SocketAddr::from(([127, 0, 0, 1], 0));
+        let client_side_socket = UdpSocket::bind(bind_address).await.unwrap();
+        let node_side_socket = UdpSocket::bind(bind_address).await.unwrap();
         let address = client_side_socket.local_addr().unwrap();
         tokio::spawn(async move {
             let (mut outbound, mut inbound) = (vec![0; 1 << 16], vec![0; 1 << 16]);
-            let mut client = address;
+            let mut client_address = address;
             while node_address_rx.has_changed().is_ok() {
                 let node_address = *node_address_rx.borrow_and_update();
                 tokio::select! {
                     Ok((length, from)) = client_side_socket.recv_from(&mut outbound) => {
-                        client = from;
+                        client_address = from;
                         node_side_socket.send_to(&outbound[..length], node_address).await.unwrap();
                     }
                     Ok((length, from)) = node_side_socket.recv_from(&mut inbound) => {
                         if from == node_address {
-                            client_side_socket.send_to(&inbound[..length], client).await.unwrap();
+                            client_side_socket.send_to(&inbound[..length], client_address).await.unwrap();
                         }
                     }
                     _ = node_address_rx.changed() => {}
@@ -483,10 +483,10 @@ pub(crate) mod tests {
         let leader = runtime::cluster::<Raft>(1, &Default::default(), &Default::default());
         let leader = leader.unwrap().remove(0);
         let (mut endpoints, mut addresses) = (Vec::new(), BTreeMap::new());
-        let queries = Arc::new(AtomicUsize::new(0));
+        let query_count = Arc::new(AtomicUsize::new(0));
         for id in 1..=2 {
             let endpoint = bind(id, ca.issue(Role::Node(NodeId(id))).unwrap());
-            let counter = Arc::clone(&queries);
+            let counter = Arc::clone(&query_count);
             let inspect = move || {
                 counter.fetch_add(1, SeqCst);
                 String::new()
@@ -510,7 +510,7 @@ pub(crate) mod tests {
         for response in futures_util::future::join_all(calls).await {
             assert_eq!(response, Ok(Answer::Done(Bytes::new())));
         }
-        let queries = queries.load(SeqCst);
-        assert!((1..10).contains(&queries), "{queries} times");
+        let query_count = query_count.load(SeqCst);
+        assert!((1..10).contains(&query_count), "{query_count} times");
     }
 }

@@ -119,12 +119,12 @@ impl Connector {
         };
         let socket = &mut sockets[usize::from(is_v6)];
         if socket.is_none() {
-            let local: SocketAddr = match is_v6 {
+            let bind_address: SocketAddr = match is_v6 {
                 true => (Ipv6Addr::UNSPECIFIED, 0).into(),
                 false => (Ipv4Addr::UNSPECIFIED, 0).into(),
             };
             let (config, link) = (self.endpoint_config.clone(), self.link.as_ref());
-            *socket = Some(socket::open(local, config, None, link)?.0);
+            *socket = Some(socket::open(bind_address, config, None, link)?.0);
         }
         Ok(socket.clone())
     }
@@ -140,15 +140,15 @@ impl Connector {
     /// If the identity has a different cluster or role, or a new certificate that nodes would
     /// reject. The old identity then stays in use.
     pub(crate) fn reload(&self, identity: &Identity) -> Result<(), NetError> {
-        let mut current = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
-        let (name, role) = (identity.name(), current.name().role);
+        let mut current_identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
+        let (name, role) = (identity.name(), current_identity.name().role);
         if (name.cluster, name.role) != (self.hello.cluster, role) {
             return Err(NetError::WrongIdentity {
                 found: format!("{} of cluster {}", name.role, name.cluster),
                 expected: format!("{role} of cluster {}", self.hello.cluster),
             });
         }
-        verify::check_replacement(&current, identity)?;
+        verify::check_replacement(&current_identity, identity)?;
         let client_config = quic::client_config(identity, tls::CLIENT_ALPN, &self.limits)?;
         let revoked = RevokedCertificates::from_crls(identity.revoked())?;
         *self
@@ -157,7 +157,7 @@ impl Connector {
             .unwrap_or_else(PoisonError::into_inner) = client_config;
         self.not_after.send_replace(name.not_after);
         *self.revoked.lock().unwrap_or_else(PoisonError::into_inner) = revoked;
-        current.clone_from(identity);
+        current_identity.clone_from(identity);
         for known_node in self.directory.nodes().values() {
             known_node.reset_connection();
         }
@@ -226,14 +226,14 @@ impl Connector {
                 result_tx.send_replace(Some(connect_result));
             });
         });
-        let unreachable = |reason: String| CallError::Unreachable { node, reason };
+        let unreachable_error = |reason: String| CallError::Unreachable { node, reason };
         let result = match timeout_at(deadline, attempt.wait_for(Option::is_some)).await {
             Ok(Ok(result)) => result.clone(),
             Ok(Err(_)) => None,
-            Err(_) => return Err(unreachable(known_node.unreachable_reason())),
+            Err(_) => return Err(unreachable_error(known_node.unreachable_reason())),
         };
         let result = result.unwrap_or_else(|| Err(RUNTIME_ENDED.into()));
-        result.map_err(unreachable)
+        result.map_err(unreachable_error)
     }
 
     async fn try_connect(
@@ -283,14 +283,14 @@ impl Connector {
     ) -> Result<quinn::Connection, String> {
         let deadline = deadline::from_now(self.limits.handshake_deadline);
         let (mut backoff, max_backoff) = self.limits.backoff.clone().into_inner();
-        let mut jitter = crate::random::generator();
+        let mut rng = crate::random::generator();
         loop {
             let connect_result = timeout_at(deadline, self.quic_handshake(address, name)).await;
             match connect_result.map_err(|_| "no connection in time")?? {
                 Err(error)
                     if is_connection_refused(&error) && Instant::now() + backoff < deadline =>
                 {
-                    sleep(backoff.mul_f64(jitter.random_range(0.5..1.0))).await;
+                    sleep(backoff.mul_f64(rng.random_range(0.5..1.0))).await;
                     backoff = (backoff * 2).min(max_backoff);
                 }
                 connect_result => return connect_result.map_err(|error| error.to_string()),
@@ -313,11 +313,11 @@ impl Connector {
             let connecting = socket.connect_with(self.client_config(), address, name);
             connecting.map_err(|error| error.to_string())
         };
-        let mut first = start_handshake()?;
-        if let Ok(result) = timeout(SECOND_HANDSHAKE_DELAY, &mut first).await {
+        let mut first_handshake = start_handshake()?;
+        if let Ok(result) = timeout(SECOND_HANDSHAKE_DELAY, &mut first_handshake).await {
             return Ok(result);
         }
-        let result = select_ok([first, start_handshake()?]).await;
+        let result = select_ok([first_handshake, start_handshake()?]).await;
         Ok(result.map(|(connection, _)| connection))
     }
 
@@ -357,7 +357,7 @@ mod tests {
     async fn a_node_that_was_killed_during_a_handshake_is_reached_when_it_is_up_again() {
         let ca = ClusterCa::generate(CLUSTER).unwrap();
         let identity = ca.issue(Role::Node(NodeId(1))).unwrap();
-        let (killed, restarted) = (bind(1, identity.clone()), bind(1, identity));
+        let (killed_node, restarted_node) = (bind(1, identity.clone()), bind(1, identity));
         let relay = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let (address_tx, address_rx) = watch::channel(relay.local_addr().unwrap());
         let addresses = [(NodeId(1), start_udp_proxy(address_rx).await)];
@@ -370,15 +370,15 @@ mod tests {
         let relay_then_fail = async {
             let mut packet = vec![0; 1 << 16];
             let (length, from) = relay.recv_from(&mut packet).await.unwrap();
-            let killed_address = killed.local_address().unwrap();
+            let killed_address = killed_node.local_address().unwrap();
             relay
                 .send_to(&packet[..length], killed_address)
                 .await
                 .unwrap();
             let length = relay.recv(&mut packet).await.unwrap();
             relay.send_to(&packet[..length], from).await.unwrap();
-            restarted.serve_groups(Box::new(String::new));
-            address_tx.send_replace(restarted.local_address().unwrap());
+            restarted_node.serve_groups(Box::new(String::new));
+            address_tx.send_replace(restarted_node.local_address().unwrap());
         };
         let (inspect_result, ()) =
             tokio::join!(client.inspect(NodeId(1), TIMEOUT), relay_then_fail);

@@ -194,12 +194,12 @@ impl KnownNode {
         if let Some(connection) = self.connection() {
             return watch::channel(Some(Ok(connection))).1;
         }
-        let in_flight = attempt.as_ref().filter(|attempt| {
+        let running_attempt = attempt.as_ref().filter(|attempt| {
             let is_in_flight = attempt.borrow().is_none();
             is_in_flight && attempt.has_changed().is_ok()
         });
-        if let Some(in_flight) = in_flight {
-            return in_flight.clone();
+        if let Some(running_attempt) = running_attempt {
+            return running_attempt.clone();
         }
         let (result_tx, result_rx) = watch::channel(None);
         *attempt = Some(result_rx.clone());
@@ -258,10 +258,10 @@ impl KnownNode {
         self.replace_connection(Weak::new());
     }
 
-    fn replace_connection(&self, next: Weak<ClientConnection>) {
-        let previous = std::mem::replace(&mut *lock(&self.connection), next);
-        if let Some(previous) = previous.upgrade() {
-            previous.retire();
+    fn replace_connection(&self, new_connection: Weak<ClientConnection>) {
+        let old_connection = std::mem::replace(&mut *lock(&self.connection), new_connection);
+        if let Some(old_connection) = old_connection.upgrade() {
+            old_connection.retire();
         }
     }
 
@@ -371,8 +371,8 @@ impl Directory {
     pub(crate) fn skip_node(&self, leader: &LeaderTracker, node: NodeId) -> NodeId {
         let next_node = self.next_node(node);
         let mut preferred = lock(&leader.preferred);
-        let other = preferred.filter(|other| *other != node);
-        *preferred.insert(other.unwrap_or(next_node))
+        let other_preferred = preferred.filter(|other_preferred| *other_preferred != node);
+        *preferred.insert(other_preferred.unwrap_or(next_node))
     }
 
     /// The node to try first.

@@ -76,10 +76,10 @@ impl Monitor {
         let _ = state.wait_for(|state| condition(*state)).await;
     }
 
-    fn set(&self, next: Liveness) {
-        self.cached_state.store(next as u8, Relaxed);
+    fn set(&self, new_state: Liveness) {
+        self.cached_state.store(new_state as u8, Relaxed);
         self.state
-            .send_if_modified(|state| std::mem::replace(state, next) != next);
+            .send_if_modified(|state| std::mem::replace(state, new_state) != new_state);
     }
 
     /// Counts received packets, and probes the node when there are none. An idle connection costs
@@ -92,20 +92,20 @@ impl Monitor {
     ) -> Infallible {
         let received_packets = || connection.stats().udp_rx.datagrams;
         let is_watched = || self.state.receiver_count() > 0;
-        let mut packets = received_packets();
+        let mut packet_count = received_packets();
         // Count checks instead of time, so that a stall of this process is not blamed on the node.
         let mut quiet_checks = 0;
         loop {
             sleep(CHECK_INTERVAL).await;
-            let previous_packets = std::mem::replace(&mut packets, received_packets());
-            if packets != previous_packets {
+            let previous_packet_count = std::mem::replace(&mut packet_count, received_packets());
+            if packet_count != previous_packet_count {
                 quiet_checks = 0;
                 self.set(Liveness::Responsive);
             } else if quiet_checks > 0 || has_calls() || is_watched() {
                 // Once begun, the count outlasts its calls: their timeouts may be too short for it.
                 quiet_checks += 1;
-                let period = silence_period(connection.rtt()).as_nanos();
-                let checks_per_period = period.div_ceil(CHECK_INTERVAL.as_nanos());
+                let period_nanos = silence_period(connection.rtt()).as_nanos();
+                let checks_per_period = period_nanos.div_ceil(CHECK_INTERVAL.as_nanos());
                 if quiet_checks >= 2 * checks_per_period {
                     self.set(Liveness::Silent);
                 } else if quiet_checks >= checks_per_period {
@@ -118,7 +118,7 @@ impl Monitor {
             } else {
                 self.set(Liveness::Unknown);
                 self.activity.notified().await;
-                packets = received_packets();
+                packet_count = received_packets();
                 if is_watched() {
                     probe(connection, receive_window);
                 }

@@ -143,27 +143,27 @@ impl Client {
         let mut redirects = RedirectHistory::default();
         let leader = &*self.leader;
         let mut node = self.first_target(resend_policy);
-        while let Some(preferred) = node.filter(|_| now < deadline) {
+        while let Some(preferred_node) = node.filter(|_| now < deadline) {
             let mut known_epoch = leader.epoch();
-            let connected = match self.usable_connection(preferred, resend_policy) {
-                Some(connection) => Ok((preferred, connection)),
+            let connect_result = match self.usable_connection(preferred_node, resend_policy) {
+                Some(connection) => Ok((preferred_node, connection)),
                 None => {
-                    let connected = tokio::select! {
+                    let connect_result = tokio::select! {
                         biased;
-                        reached = self.connect_with_fallback(preferred, deadline, resend_policy) => reached,
+                        result = self.connect_with_fallback(preferred_node, deadline, resend_policy) => result,
                         // Nothing has been sent yet, so the new leader can be tried immediately.
-                        next = leader.wait_for_other_leader(preferred, known_epoch).boxed() => {
-                            self.suspend_nearest(preferred);
-                            (node, unreachable_target, now) = (Some(next), None, Instant::now());
+                        next_node = leader.wait_for_other_leader(preferred_node, known_epoch).boxed() => {
+                            self.suspend_nearest(preferred_node);
+                            (node, unreachable_target, now) = (Some(next_node), None, Instant::now());
                             continue;
                         }
                     };
                     (now, known_epoch) = (Instant::now(), leader.epoch());
-                    connected
+                    connect_result
                 }
             };
-            let (target, connection) = match connected {
-                Ok(connected) => connected,
+            let (target, connection) = match connect_result {
+                Ok(target_and_connection) => target_and_connection,
                 Err(error) => {
                     last_error = error;
                     sleep_until(deadline.min(Instant::now() + RETRY_DELAY)).await;
@@ -171,21 +171,21 @@ impl Client {
                     continue;
                 }
             };
-            if target != preferred {
+            if target != preferred_node {
                 // Otherwise the unresponsive node would be tried first whenever its substitute is
                 // not the leader.
-                leader.switch_preferred(preferred, target);
-                self.suspend_nearest(preferred);
-                bypassed_node = Some(preferred);
+                leader.switch_preferred(preferred_node, target);
+                self.suspend_nearest(preferred_node);
+                bypassed_node = Some(preferred_node);
             } else if bypassed_node == Some(target) {
                 bypassed_node = None;
             }
             if now >= deadline {
                 // A request sent now would time out, and its outcome would be unknown.
-                if target != preferred {
+                if target != preferred_node {
                     unreachable_target = directory
-                        .node(preferred)
-                        .map(|known_node| (preferred, known_node));
+                        .node(preferred_node)
+                        .map(|known_node| (preferred_node, known_node));
                 }
                 break;
             }
@@ -204,7 +204,7 @@ impl Client {
                 .await;
             pending_call.has_ended = true;
             unreachable_target = None;
-            let next = match result {
+            let next_node = match result {
                 Ok(Answer::Refused(refusal)) => match refusal {
                     Refusal::NotLeader(Some(hint)) if directory.node(hint).is_some() => {
                         leader.on_redirect(target, hint, known_epoch);
@@ -215,7 +215,7 @@ impl Client {
                         if bypassed_node == Some(hint)
                             && let Some(known_node) = directory.node(hint)
                         {
-                            if hint == preferred {
+                            if hint == preferred_node {
                                 known_node.back_off(RETRY_DELAY..=RETRY_DELAY_MAX);
                             }
                             unreachable_target = Some((hint, known_node));
@@ -225,11 +225,13 @@ impl Client {
                     // Connecting to the leader merely took longer than connecting to a node without
                     // a replica.
                     Refusal::NotLeader(None)
-                        if target != preferred
-                            && self.usable_connection(preferred, resend_policy).is_some() =>
+                        if target != preferred_node
+                            && self
+                                .usable_connection(preferred_node, resend_policy)
+                                .is_some() =>
                     {
-                        leader.prefer(preferred);
-                        preferred
+                        leader.prefer(preferred_node);
+                        preferred_node
                     }
                     Refusal::NotLeader(_) | Refusal::ShuttingDown => self.skip_node(target),
                     // A node that has lost its quorum also reports busy, because all its calls are
@@ -279,12 +281,12 @@ impl Client {
                     return Err(error);
                 }
             };
-            if next <= target {
+            if next_node <= target {
                 // All nodes were tried, or a redirect led back to an earlier node. Give the
                 // election time to finish.
                 sleep_until(deadline.min(Instant::now() + RETRY_DELAY)).await;
             }
-            (node, now) = (Some(next), Instant::now());
+            (node, now) = (Some(next_node), Instant::now());
         }
         // The call was not executed: any attempt with an unknown outcome has returned above.
         if let Some((node, known_node)) = unreachable_target {
@@ -361,8 +363,8 @@ impl Client {
             let mut nodes: Vec<_> = self.nodes().collect();
             nodes.sort_by_cached_key(|node| {
                 let connection = self.connection(*node);
-                let is_avoided =
-                    connection.is_some_and(|open| self.should_avoid(*node, &open, policy));
+                let is_avoided = connection
+                    .is_some_and(|connection| self.should_avoid(*node, &connection, policy));
                 (is_avoided, *node < preferred, *node)
             });
             let first_connection = race::first_success(nodes, async |node| {
@@ -431,16 +433,16 @@ impl Client {
                 }
                 self.other_known_leader(node, deadline).await
             };
-            let next = tokio::select! {
+            let next_leader = tokio::select! {
                 biased;
-                next = self.leader.wait_for_other_leader(node, call.known_epoch) => next,
-                next = misrouted => next,
+                next_leader = self.leader.wait_for_other_leader(node, call.known_epoch) => next_leader,
+                next_leader = misrouted => next_leader,
             };
-            self.leader.switch_preferred(node, next);
+            self.leader.switch_preferred(node, next_leader);
             self.suspend_nearest(node);
             match resend_policy {
                 ResendPolicy::Never => std::future::pending().await,
-                ResendPolicy::Once | ResendPolicy::Query => next,
+                ResendPolicy::Once | ResendPolicy::Query => next_leader,
             }
         };
         tokio::select! {
@@ -450,8 +452,8 @@ impl Client {
                 Err(_) => Err(CallError::Timeout),
             },
             to = leader_change => Err(CallError::LeaderChanged { from: node, to }),
-            next = self.wait_for_substitute(node, connection, resend_policy) => {
-                self.leader.switch_preferred(node, next);
+            substitute = self.wait_for_substitute(node, connection, resend_policy) => {
+                self.leader.switch_preferred(node, substitute);
                 Err(CallError::Disconnected(node))
             }
             never = witnesses => match never {},
@@ -503,14 +505,14 @@ impl Client {
         call_connection: &ClientConnection,
         deadline: Instant,
     ) -> Infallible {
-        let mut others: Vec<_> = self.nodes().filter(|other| *other != node).collect();
-        others.sort_by_key(|other| (*other < node, *other));
+        let mut other_nodes: Vec<_> = self.nodes().filter(|other| *other != node).collect();
+        other_nodes.sort_by_key(|other| (*other < node, *other));
         let has_stable_witness = AtomicBool::new(false);
         let maintain_witness = async |other| {
             let mut backoff = RETRY_DELAY;
             loop {
-                let connected = self.inner.connector.connect(other, deadline).await;
-                let Ok(connection) = connected else {
+                let connect_result = self.inner.connector.connect(other, deadline).await;
+                let Ok(connection) = connect_result else {
                     sleep(SILENCE).await;
                     continue;
                 };
@@ -532,7 +534,7 @@ impl Client {
             }
         };
         let mut witnesses = FuturesUnordered::new();
-        for batch in others.chunks(WITNESS_BATCH_SIZE) {
+        for batch in other_nodes.chunks(WITNESS_BATCH_SIZE) {
             witnesses.extend(batch.iter().copied().map(&maintain_witness));
             let batch_started_at = Instant::now();
             if let Ok(Some(never)) = timeout_at(batch_started_at + SILENCE, witnesses.next()).await

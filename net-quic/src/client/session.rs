@@ -309,8 +309,8 @@ impl Session {
         // Set while nodes reject the command itself, so that retrying cannot reveal its outcome.
         let mut is_permanently_rejected = false;
         loop {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            if remaining.is_zero() {
+            let time_remaining = deadline.saturating_duration_since(Instant::now());
+            if time_remaining.is_zero() {
                 return Err(match (*outcome_unknown, is_permanently_rejected) {
                     // After `Unknown` the caller would retry forever. `SessionExpired` also says
                     // that the call may have been executed.
@@ -328,12 +328,12 @@ impl Session {
                     false => ATTEMPT_TIMEOUT,
                 }
             });
-            let timeout = if remaining <= attempt_timeout {
+            let timeout = if time_remaining <= attempt_timeout {
                 // Reading the round-trip time would lock the connection.
-                remaining
+                time_remaining
             } else {
                 let round_trip_allowance = self.client.round_trip() * ATTEMPT_ROUND_TRIPS;
-                remaining.min(
+                time_remaining.min(
                     attempt_timeout
                         .max(round_trip_allowance)
                         .saturating_mul(timeout_multiplier),
@@ -342,15 +342,15 @@ impl Session {
             let mut retry_delay = RETRY_DELAY;
             // Add jitter, so that clients that were rejected together do not retry together.
             let mut next_backoff = || {
-                let jittered = backoff.mul_f64(random::generator().random_range(0.5..1.0));
+                let jittered_backoff = backoff.mul_f64(random::generator().random_range(0.5..1.0));
                 backoff = (backoff * 2).min(RETRY_DELAY_MAX);
-                jittered
+                jittered_backoff
             };
             let (id, body) = (self.id, body.clone());
             let response = match self.deduplicates {
                 true => self.client.call_once(id, sequence, body, timeout).await,
                 // The call cannot be retried, so give it all the remaining time.
-                false => self.client.call(id, sequence, body, remaining).await,
+                false => self.client.call(id, sequence, body, time_remaining).await,
             };
             match response {
                 Ok(Answer::Done(result)) => return Ok(result),
@@ -397,7 +397,7 @@ impl Session {
                 }
                 Err(error) => last_error = SessionError::Unreachable(error),
             }
-            sleep(retry_delay.min(remaining)).await;
+            sleep(retry_delay.min(time_remaining)).await;
         }
     }
 }

@@ -202,10 +202,10 @@ impl Drop for PooledSession {
     fn drop(&mut self) {
         let session = self.session.take();
         // Discard an expired session.
-        let reusable = session.filter(|session| !session.has_expired);
+        let reusable_session = session.filter(|session| !session.has_expired);
         self.pool
             .idle_sessions()
-            .extend(reusable.map(|mut session| {
+            .extend(reusable_session.map(|mut session| {
                 session.is_new = true;
                 session
             }));

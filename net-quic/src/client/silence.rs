@@ -65,13 +65,13 @@ impl Client {
 
     /// Waits until one of the connected nodes other than `node` is responsive.
     async fn wait_for_responsive_node(&self, node: NodeId) -> NodeId {
-        let mut others = Vec::new();
+        let mut other_connections = Vec::new();
         for other in self.nodes().filter(|other| *other != node) {
-            others.extend(self.connection(other).map(|open| (other, open)));
+            other_connections.extend(self.connection(other).map(|connection| (other, connection)));
         }
-        others.sort_by_cached_key(|(_, connection)| connection.round_trip());
+        other_connections.sort_by_cached_key(|(_, connection)| connection.round_trip());
         let mut responses = FuturesUnordered::new();
-        for (other, connection) in others {
+        for (other, connection) in other_connections {
             responses.push(async move {
                 connection
                     .liveness

@@ -154,10 +154,10 @@ impl Transactions {
         work: impl IntoIterator<Item = (NodeId, W)>,
     ) -> Result<Transaction, TransactionError> {
         let work = work.into_iter().map(|(node, work)| (node, work.into()));
-        let begin = Ask::Begin {
+        let request = Ask::Begin {
             work: work.collect(),
         };
-        match self.send(self.coordinator, &begin).await? {
+        match self.send(self.coordinator, &request).await? {
             Answer::Done(encoded) => match Told::decode(encoded) {
                 Ok(Told::Committed { transaction }) => Ok(transaction),
                 Ok(Told::Aborted {
@@ -230,11 +230,11 @@ impl Transactions {
         transaction: Transaction,
         outcome: Outcome,
     ) -> Result<(), CallError> {
-        let decide = Ask::DecideByHand {
+        let request = Ask::DecideByHand {
             transaction,
             outcome,
         };
-        self.notify(participant, &decide).await
+        self.notify(participant, &request).await
     }
 
     /// Acknowledges that a heuristic decision at this participant was wrong, so that the

@@ -255,13 +255,13 @@ impl ClusterDir {
         let Ok(entries) = fs::read_dir(&self.dir) else {
             return BTreeMap::new();
         };
-        let joined = entries.flatten().filter_map(|entry| {
+        let joined_nodes = entries.flatten().filter_map(|entry| {
             let name = entry.file_name();
             let id = name.to_str()?.strip_prefix("node-")?;
             let node = NodeId(id.strip_suffix(".joined")?.parse().ok()?);
             Some((node, self.joined_address(node)?))
         });
-        joined.collect()
+        joined_nodes.collect()
     }
 
     /// Issues a node's certificate, unless it and its key already exist.
@@ -313,7 +313,7 @@ impl ClusterDir {
         let (node, address) = (replica.id(), replica.address());
         let recorded_host = loop {
             match replica.group() {
-                Some(group) => break group.member(node).and_then(host_of),
+                Some(membership) => break membership.member(node).and_then(host_of),
                 None => tokio::time::sleep(RETRY_DELAY).await,
             }
         };

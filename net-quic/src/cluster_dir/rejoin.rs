@@ -14,7 +14,7 @@ impl ClusterDir {
     /// its result once the node votes again. Needs the operator's files and a quorum of other nodes.
     ///
     /// `start` starts the node as usual, now and later, whether it has one group, is a host or has
-    /// shards. `protocol` are the options with which it does so. For a host, `options` must list all
+    /// shards. `protocol_options` are the options with which it does so. For a host, `options` must list all
     /// of its groups. Their timeout must allow the node to catch up.
     ///
     /// The old directory is [renamed](OfflineDirectory::archive). If it is intact and the groups
@@ -38,22 +38,22 @@ impl ClusterDir {
     pub async fn rejoin<A: Runnable<Options: Send>, T>(
         &self,
         node: NodeId,
-        protocol: &A::Options,
+        protocol_options: &A::Options,
         options: &ChangeOptions<'_>,
         start: impl Future<Output = Result<T, StartError>>,
     ) -> Result<T, ReplaceError> {
         let operator = self.operator()?;
         let replacement = DiskReplacement::prepare(&operator, node, options).await?;
-        let (data_dir, groups, protocol) = (
+        let (data_dir, groups, protocol_options) = (
             self.data(node),
             options.target_groups(&operator),
-            protocol.clone(),
+            protocol_options.clone(),
         );
         let verification = blocking(move || {
             let directory = OfflineDirectory::resolve(&data_dir)?;
             let _lock = directory.lock()?;
             let intact_disk = directory
-                .verify::<A>(&groups, &protocol)
+                .verify::<A>(&groups, &protocol_options)
                 .unwrap_or_else(|error| {
                     tracing::warn!("replacing the data directory: {}", explain(&error));
                     None
@@ -67,11 +67,11 @@ impl ClusterDir {
                 .get(&node)
                 .or(self.addresses.get(&node))
                 .copied();
-            let dialable = |address| HostAddress::try_from(address).ok();
+            let to_host_address = |address| HostAddress::try_from(address).ok();
             let address = configured_address
-                .and_then(dialable)
+                .and_then(to_host_address)
                 .or_else(|| replacement.address());
-            let address = address.or_else(|| dialable(self.joined_address(node)?));
+            let address = address.or_else(|| to_host_address(self.joined_address(node)?));
             replacement
                 .readmit(&directory, &address.ok_or(ReplaceError::NoAddress(node))?)
                 .await?;

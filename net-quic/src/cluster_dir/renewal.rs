@@ -80,8 +80,8 @@ pub(super) async fn watch<T>(
     let mut watcher = IdentityWatcher::new(move || paths.clone());
     loop {
         let not_after = *expiry.borrow_and_update();
-        let remaining = not_after.duration_since(platform::wall_clock());
-        let poll_interval = remaining.unwrap_or_default() / 3;
+        let remaining_validity = not_after.duration_since(platform::wall_clock());
+        let poll_interval = remaining_validity.unwrap_or_default() / 3;
         let poll_interval = poll_interval.min(watcher.retry_in().unwrap_or(poll_interval));
         select! {
             () = sleep_on_both_clocks(poll_interval.clamp(POLL_INTERVAL_BOUNDS.0, POLL_INTERVAL_BOUNDS.1)) => {}
@@ -90,24 +90,27 @@ pub(super) async fn watch<T>(
                 Err(_) => return,
             }
         }
-        let directory = cluster.clone();
+        let cluster_dir = cluster.clone();
         let read_identity = move || {
-            let loaded = directory.load_identity_without_crls(role)?;
+            let identity = cluster_dir.load_identity_without_crls(role)?;
             // If the lists are unreadable, the owner keeps its current ones but still gets the
             // certificate.
-            let (lists, crl_error) = match directory.read_crls(&loaded) {
-                Ok(lists) => (lists, None),
+            let (crls, crl_error) = match cluster_dir.read_crls(&identity) {
+                Ok(crls) => (crls, None),
                 Err(error) => (Vec::new(), Some(error)),
             };
-            Ok::<_, NetError>((loaded.revoking(lists), crl_error))
+            Ok::<_, NetError>((identity.revoking(crls), crl_error))
         };
-        let loaded = watcher.read(read_identity).await;
+        let load_result = watcher.read(read_identity).await;
         let Some(owner) = owner.upgrade() else {
             return;
         };
         let reload_attempt = async {
-            let (loaded, crl_error) = loaded?;
-            let current_certificates = [loaded.chain().to_vec(), loaded.trust().to_vec()];
+            let (loaded_identity, crl_error) = load_result?;
+            let current_certificates = [
+                loaded_identity.chain().to_vec(),
+                loaded_identity.trust().to_vec(),
+            ];
             // A certificate from another CA or for another key may expire sooner than the current
             // one.
             let has_changed = previous_certificates
@@ -115,20 +118,20 @@ pub(super) async fn watch<T>(
                 .is_some_and(|previous_certificates| {
                     *previous_certificates != current_certificates
                 });
-            let expires_later = loaded.name().not_after > not_after;
-            let (loaded, has_new_crl) =
-                merge_crls(loaded, current_crls(&owner), &mut crls_first_seen);
+            let expires_later = loaded_identity.name().not_after > not_after;
+            let (loaded_identity, has_new_crl) =
+                merge_crls(loaded_identity, current_crls(&owner), &mut crls_first_seen);
             if expires_later || has_changed || has_new_crl {
-                reload(&owner, &loaded).await?;
+                reload(&owner, &loaded_identity).await?;
             }
             previous_certificates = Some(current_certificates);
             crl_error.map_or(Ok(()), Err)
         };
         // On an error the owner keeps its current identity.
         if let Some(error) = watcher.record(reload_attempt.await) {
-            let directory = cluster.dir.display();
+            let cluster_dir = cluster.dir.display();
             tracing::warn!(
-                "cannot reload all certificate files of {role} from {directory}: {error}"
+                "cannot reload all certificate files of {role} from {cluster_dir}: {error}"
             );
         }
     }
@@ -137,34 +140,34 @@ pub(super) async fn watch<T>(
 /// Waits until `duration` has passed on the monotonic clock or on the wall clock. Certificates expire
 /// by the latter, which jumps when it is corrected or the machine resumes from a suspension.
 async fn sleep_on_both_clocks(duration: Duration) {
-    let (end, wall_end) = (Instant::now() + duration, platform::wall_clock() + duration);
-    while Instant::now() < end && platform::wall_clock() < wall_end {
-        sleep_until(end.min(Instant::now() + CLOCK_CHECK_INTERVAL)).await;
+    let (deadline, wall_deadline) = (Instant::now() + duration, platform::wall_clock() + duration);
+    while Instant::now() < deadline && platform::wall_clock() < wall_deadline {
+        sleep_until(deadline.min(Instant::now() + CLOCK_CHECK_INTERVAL)).await;
     }
 }
 
 /// Merges the owner's lists, which may come from elsewhere, into `identity`. Also returns
-/// whether the result has a list that the owner lacks. `first_seen` records when each list in the
+/// whether the result has a list that the owner lacks. `crls_first_seen` records when each list in the
 /// directory was first seen.
 fn merge_crls(
     identity: Identity,
     active_crls: Crls,
-    first_seen: &mut SortedMap<Vec<u8>, Instant>,
+    crls_first_seen: &mut SortedMap<Vec<u8>, Instant>,
 ) -> (Identity, bool) {
     let now = Instant::now();
     // Put the newest first, because TLS consults only the first list of each CA.
-    let mut lists = identity.revoked().to_vec();
-    lists.retain(|list| {
-        let first_seen_at = *first_seen.entry(list.to_vec()).or_insert(now);
-        active_crls.contains(list) || now - first_seen_at >= REVOCATION_DELAY
+    let mut crls = identity.revoked().to_vec();
+    crls.retain(|crl| {
+        let first_seen_at = *crls_first_seen.entry(crl.to_vec()).or_insert(now);
+        active_crls.contains(crl) || now - first_seen_at >= REVOCATION_DELAY
     });
-    let has_new_crl = lists.iter().any(|list| !active_crls.contains(list));
-    for list in active_crls {
-        if !lists.contains(&list) {
-            lists.push(list);
+    let has_new_crl = crls.iter().any(|crl| !active_crls.contains(crl));
+    for crl in active_crls {
+        if !crls.contains(&crl) {
+            crls.push(crl);
         }
     }
-    (identity.revoking(lists), has_new_crl)
+    (identity.revoking(crls), has_new_crl)
 }
 
 /// Whether a certificate has expired or expires within `duration`.
@@ -190,8 +193,8 @@ impl ClusterDir {
     /// If the files cannot be read, or the certificate has expired and cannot be renewed.
     pub fn identity(&self, role: Role) -> Result<Identity, NetError> {
         let identity = self.load_identity_without_crls(role)?;
-        let lists = self.read_crls(&identity)?;
-        Ok(identity.revoking(lists))
+        let crls = self.read_crls(&identity)?;
+        Ok(identity.revoking(crls))
     }
 
     /// The identity with which a node starts.
@@ -226,9 +229,9 @@ impl ClusterDir {
     /// Renews a certificate, unless that can wait until all nodes trust the new CA.
     fn renew_unless_deferred(&self, certificate: &Path, key: &Path) -> Result<(), NetError> {
         let authority = ClusterCa::load(&self.dir)?;
-        let trusted = identity::read_certificates(&self.dir.join("ca.pem"))?;
+        let trusted_cas = identity::read_certificates(&self.dir.join("ca.pem"))?;
         let chain = identity::read_certificates(certificate)?;
-        let has_other_issuer = trusted.len() > 1 && !authority.has_issued(&chain[0]);
+        let has_other_issuer = trusted_cas.len() > 1 && !authority.has_issued(&chain[0]);
         if has_other_issuer && !expires_within(certificate, OLD_CA_RENEWAL_LEAD_TIME)? {
             return Ok(());
         }
@@ -265,15 +268,15 @@ impl ClusterDir {
                 && !is_foreign_certificate(file)
         });
         files.sort();
-        let renewed = files.iter().map(|file| {
-            let renewed = authority.renew(file, &file.with_extension("key"), VALIDITY);
-            renewed.inspect_err(|error| {
+        let renew_results = files.iter().map(|file| {
+            let renew_result = authority.renew(file, &file.with_extension("key"), VALIDITY);
+            renew_result.inspect_err(|error| {
                 tracing::warn!("{} is not renewed: {error}", file.display());
             })
         });
         // Collect twice, so that an error does not stop the remaining renewals.
-        let renewed: Vec<_> = renewed.collect();
-        renewed.into_iter().collect()
+        let renew_results: Vec<_> = renew_results.collect();
+        renew_results.into_iter().collect()
     }
 
     /// Makes a node load renewed certificates from this directory without a restart.
@@ -319,8 +322,8 @@ mod tests {
     /// Uses tokio's paused clock, so hours pass instantly.
     #[tokio::test(start_paused = true)]
     async fn a_running_process_reloads_new_keys_and_later_revocation_lists() {
-        let temp = tempfile::tempdir().unwrap();
-        let dir = temp.path().join("cluster");
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir.path().join("cluster");
         let cluster = ClusterDir::open_or_create(&dir, &["127.0.0.1:1".parse().unwrap()]).unwrap();
         let (role, authority) = (Role::Client, ClusterCa::load(&dir).unwrap());
         let (certificate, key) = cluster.identity_paths(role);
@@ -329,11 +332,11 @@ mod tests {
             authority.revoke(&[&revoked_identity.chain()[0]]).unwrap()
         };
         // The program has been given a list from elsewhere.
-        let operator_list = revoke(Role::Operator);
+        let operator_crl = revoke(Role::Operator);
         let initial_identity = cluster
             .identity(role)
             .unwrap()
-            .revoking(vec![operator_list.clone()]);
+            .revoking(vec![operator_crl.clone()]);
         let (_expiry_tx, expiry_rx) = watch::channel(initial_identity.name().not_after);
         let owner = Arc::new(Mutex::new(initial_identity));
         tokio::spawn(watch(
@@ -359,10 +362,10 @@ mod tests {
         wait_until(&|active_identity| active_identity.trust().len() == 1).await;
 
         // Like `cargo xtask certs DIR --replace client`, in the directory that all processes use.
-        let (list, replaced_at) = (revoke(role), Instant::now());
+        let (client_crl, replaced_at) = (revoke(role), Instant::now());
         fs::write(
             dir.join("revoked.pem"),
-            identity::encode_pem("X509 CRL", &list),
+            identity::encode_pem("X509 CRL", &client_crl),
         )
         .unwrap();
         let new_identity = authority.issue(role).unwrap();
@@ -370,7 +373,7 @@ mod tests {
         wait_until(&|active_identity| active_identity.chain() == new_identity.chain()).await;
         assert_eq!(owner.lock().unwrap().revoked().len(), 1, "not yet");
         wait_until(&|active_identity| active_identity.revoked().len() == 2).await;
-        assert_eq!(owner.lock().unwrap().revoked(), [list, operator_list]);
+        assert_eq!(owner.lock().unwrap().revoked(), [client_crl, operator_crl]);
         // Until then, another process may not have checked the directory.
         assert!(replaced_at.elapsed() >= 2 * POLL_INTERVAL_BOUNDS.1);
 

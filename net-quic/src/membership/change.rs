@@ -138,16 +138,16 @@ impl Client {
         change: &Change,
         options: &ChangeOptions<'_>,
     ) -> Result<Changed, ChangeError> {
-        let changed = change.ensure_in_all_groups(self, options).await?;
+        let outcome = change.ensure_in_all_groups(self, options).await?;
         let Change::AddVoter(member) = change else {
-            return Ok(changed);
+            return Ok(outcome);
         };
         // Only now, so that all groups catch up concurrently.
-        let mut promoted = Change::Promote(member.node)
+        let mut promotion_outcome = Change::Promote(member.node)
             .ensure_in_all_groups(self, options)
             .await?;
-        promoted.is_new |= changed.is_new;
-        Ok(promoted)
+        promotion_outcome.is_new |= outcome.is_new;
+        Ok(promotion_outcome)
     }
 }
 
@@ -164,10 +164,10 @@ impl Change {
         let (mut index, mut is_new) = (Index::ZERO, false);
         for (groups_done, group) in options.target_groups(client).into_iter().enumerate() {
             (options.progress)(groups_done);
-            let changed = self
+            let group_outcome = self
                 .ensure_in_group(client, group, options.timeout, &mut survey)
                 .await?;
-            (index, is_new) = (changed.index, is_new || changed.is_new);
+            (index, is_new) = (group_outcome.index, is_new || group_outcome.is_new);
         }
         Ok(Changed { index, is_new })
     }
@@ -179,8 +179,8 @@ impl Change {
         timeout: Duration,
         survey: &mut Survey,
     ) -> Result<Changed, ChangeError> {
-        let changed = |index, is_new| Ok(Changed { index, is_new });
-        let failed = |response, obstacle| {
+        let success = |index, is_new| Ok(Changed { index, is_new });
+        let failure = |response, obstacle| {
             Err(ChangeError {
                 group,
                 response,
@@ -193,40 +193,40 @@ impl Change {
             && membership.is_settled
             && self.is_reflected_in(&membership)
         {
-            return changed(membership.index, false);
+            return success(membership.index, false);
         }
         let (group_client, mut attempts) = (client.group(group), 0);
         // A node that was never a member looks the same as one that was just removed.
         let mut is_known_node = !matches!(self, Self::Remove(_));
-        let attempt = |remaining| {
+        let attempt = |time_remaining| {
             attempts += 1;
             is_known_node |= client.nodes().any(|node| *self == Self::Remove(node));
-            self.submit(&group_client, remaining)
+            self.submit(&group_client, time_remaining)
         };
         match until_known(timeout, attempt).await {
-            Ok(index) => return changed(index, true),
+            Ok(index) => return success(index, true),
             Err(ManageError::Impossible) => {}
-            Err(response) => return failed(response, None),
+            Err(response) => return failure(response, None),
         }
         // The change is either already made or really impossible. Only the membership tells which.
         let Some(membership) = survey.fetch_membership(client, group).await else {
-            return failed(ManageError::Unknown, None);
+            return failure(ManageError::Unknown, None);
         };
         if self.is_reflected_in(&membership) && !self.promotes_lost_disk(&membership) {
-            return changed(membership.index, attempts > 1 && is_known_node);
+            return success(membership.index, attempts > 1 && is_known_node);
         }
         if self.is_unfinished_removal(&membership) {
             let fetch_membership =
                 || async { Survey::default().fetch_membership(client, group).await };
             return match self.await_removal(timeout, fetch_membership).await {
-                Ok(index) => changed(index, true),
-                Err(response) => failed(response, None),
+                Ok(index) => success(index, true),
+                Err(response) => failure(response, None),
             };
         }
         match self.obstacle(&membership) {
             // An earlier attempt may have succeeded, and the nodes that responded may lag.
-            None if attempts > 1 => failed(ManageError::Unknown, None),
-            obstacle => failed(ManageError::Impossible, obstacle),
+            None if attempts > 1 => failure(ManageError::Unknown, None),
+            obstacle => failure(ManageError::Impossible, obstacle),
         }
     }
 
@@ -331,8 +331,8 @@ async fn set_member_address(
     let deadline = crate::transport::deadline::from_now(timeout);
     loop {
         let changes = vec![MemberChange::SetContext(node, address.to_string().into())];
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        match group_client.change_members(changes, remaining).await {
+        let time_remaining = deadline.saturating_duration_since(Instant::now());
+        match group_client.change_members(changes, time_remaining).await {
             Err(error) if error.is_transient() && Instant::now() + RETRY_DELAY < deadline => {
                 sleep(RETRY_DELAY).await;
             }
@@ -363,11 +363,12 @@ mod tests {
             let address = format!("127.0.0.1:{}", 4700 + node);
             json!({ "node": node, "disk": DiskId(disk).to_string(), "address": address })
         };
-        let older = json!({ "members": { "index": 3, "voters": [member_json(4, 4)] } });
-        let newer = json!({ "members": {
+        let older_status = json!({ "members": { "index": 3, "voters": [member_json(4, 4)] } });
+        let newer_status = json!({ "members": {
             "index": 9, "voters": [member_json(1, 1)], "outgoing": [], "learners": [member_json(2, 2)],
         } });
-        let membership = newest_membership([&older, &newer, &json!({})]).expect("two have members");
+        let membership = newest_membership([&older_status, &newer_status, &json!({})])
+            .expect("two have members");
         assert_eq!(membership.index, Index(9));
         let is_made = |change: Change| change.is_reflected_in(&membership);
         assert!(is_made(Change::Promote(NodeId(1))) && !is_made(Change::Promote(NodeId(2))));
@@ -435,9 +436,9 @@ mod tests {
         );
         assert_eq!(diagnosis(Change::Remove(NodeId(1))), "only node 1 votes");
         // A `--rejoin` that was interrupted before it reached this group.
-        let others =
+        let other_members =
             json!({ "index": 0, "voters": [{ "node": 2 }], "outgoing": [], "learners": [] });
-        let blank_node_status = json!({ "node": 1, "leader": null, "members": others });
+        let blank_node_status = json!({ "node": 1, "leader": null, "members": other_members });
         let membership_after_loss =
             newest_membership([&status, &blank_node_status]).expect("it has members");
         assert_eq!(

@@ -69,7 +69,7 @@ impl Membership {
             );
             Some(((members.index, !status.is_left_out(), is_leader), members))
         });
-        let (_, newest) = ranked_memberships.max_by_key(|(rank, _)| *rank)?;
+        let (_, newest_members) = ranked_memberships.max_by_key(|(rank, _)| *rank)?;
         let member_entry = |member: &MemberStatus, votes| {
             let reports = statuses.iter().filter_map(NodeStatus::members);
             let reports =
@@ -84,18 +84,18 @@ impl Membership {
             };
             (NodeId(member.node), info)
         };
-        let learners = newest
+        let learners = newest_members
             .learners
             .iter()
             .map(|member| member_entry(member, false));
-        let voters = newest.outgoing.iter().chain(&newest.voters);
+        let voters = newest_members.outgoing.iter().chain(&newest_members.voters);
         Some(Self {
-            index: Index(newest.index),
+            index: Index(newest_members.index),
             members: learners
                 .chain(voters.map(|member| member_entry(member, true)))
                 .collect(),
             left_out: statuses.iter().filter_map(node_if_left_out).collect(),
-            is_settled: newest.settled,
+            is_settled: newest_members.settled,
             leaders: statuses.iter().filter_map(NodeStatus::leader).collect(),
         })
     }
@@ -193,7 +193,7 @@ impl Survey {
         fetch_status: impl Fn(NodeId) -> F,
     ) -> Option<Membership> {
         pending_nodes.retain(|node| !self.unresponsive_nodes.contains(node));
-        let mut newest = None;
+        let mut newest_membership = None;
         // Try twice: the first request to a distant node may time out while connecting, and the
         // second reuses the connection.
         for _ in 0..2 {
@@ -209,13 +209,13 @@ impl Survey {
                 }
             }
             pending_nodes = unresponsive_nodes;
-            newest = Membership::newest(&statuses);
-            if newest.is_some() {
+            newest_membership = Membership::newest(&statuses);
+            if newest_membership.is_some() {
                 break;
             }
         }
         self.unresponsive_nodes.extend(pending_nodes);
-        newest
+        newest_membership
     }
 }
 
@@ -281,9 +281,9 @@ pub(super) mod tests {
     /// Otherwise no node could be added to a cluster with a one-second round trip.
     #[tokio::test]
     async fn far_nodes_are_asked_again_once_they_are_connected() {
-        let (mut survey, queried) = (Survey::default(), RefCell::new(BTreeSet::new()));
+        let (mut survey, queried_nodes) = (Survey::default(), RefCell::new(BTreeSet::new()));
         let fetch_status = |node: NodeId| {
-            let is_first = queried.borrow_mut().insert(node);
+            let is_first = queried_nodes.borrow_mut().insert(node);
             std::future::ready(match is_first || node == NodeId(2) {
                 true => Err(CallError::Timeout),
                 false => Ok(parse_status(
@@ -306,9 +306,9 @@ pub(super) mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_survey_waits_for_a_starting_group() {
         let (started_at, nodes) = (Instant::now(), [1, 2].map(NodeId));
-        let starts_after = |after: Duration| {
+        let starts_after = |delay: Duration| {
             move |_| {
-                std::future::ready(match started_at.elapsed() < after {
+                std::future::ready(match started_at.elapsed() < delay {
                     true => Err(CallError::Denied("no replica of this group".into())),
                     false => Ok(parse_status(
                         json!({ "members": { "index": 7, "voters": [{ "node": 1 }] } }),
@@ -321,7 +321,7 @@ pub(super) mod tests {
         assert!(quick_start.await.is_some());
         let no_start = survey.poll_until_reported(&nodes, starts_after(Duration::MAX));
         assert!(no_start.await.is_none());
-        let before = Instant::now();
+        let polled_at = Instant::now();
         let always_times_out = |_| std::future::ready(Err(CallError::Timeout));
         assert!(
             survey
@@ -329,16 +329,16 @@ pub(super) mod tests {
                 .await
                 .is_none()
         );
-        assert_eq!(before.elapsed(), Duration::ZERO);
+        assert_eq!(polled_at.elapsed(), Duration::ZERO);
     }
 
     /// Otherwise the node would cost seconds for each of thousands of groups.
     #[tokio::test]
     async fn a_node_that_is_down_is_asked_about_one_group_only() {
-        let (mut survey, queried) = (Survey::default(), RefCell::new(Vec::new()));
+        let (mut survey, queries) = (Survey::default(), RefCell::new(Vec::new()));
         for group in 1..=3_u64 {
             let fetch_status = |node: NodeId| {
-                queried.borrow_mut().push((group, node.0));
+                queries.borrow_mut().push((group, node.0));
                 std::future::ready(match node.0 {
                     1 => Err(CallError::Denied("no replica of this group".into())),
                     2 => Err(CallError::Timeout),
@@ -355,9 +355,9 @@ pub(super) mod tests {
                 Some(Index(group))
             );
         }
-        let queried = queried.into_inner();
+        let queries = queries.into_inner();
         assert_eq!(
-            queried,
+            queries,
             [(1, 1), (1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 3)]
         );
     }

@@ -150,7 +150,7 @@ impl Assembly {
     /// Starts the replica. Also returns its client gateway, which the caller has to register.
     pub(super) fn start<A: Runnable>(
         self,
-        protocol: A::Options,
+        protocol_options: A::Options,
         node_context: NodeContext,
         inbox: Inbox<A::Message>,
         transport: Box<dyn Transport<A::Message>>,
@@ -192,17 +192,17 @@ impl Assembly {
             service.set_checker(Arc::clone(checksums) as _);
         }
         let transfers_leadership =
-            A::CONTRACT == Contract::ReplicatedLog && !A::is_led_from_outside(&protocol);
+            A::CONTRACT == Contract::ReplicatedLog && !A::is_led_from_outside(&protocol_options);
         // Invalid options are reported when the runtime starts.
         #[cfg(feature = "monitor")]
-        let needs_leader =
-            A::config(&protocol, &self.members, node).is_ok_and(|config| A::elects_leader(&config));
+        let needs_leader = A::config(&protocol_options, &self.members, node)
+            .is_ok_and(|config| A::elects_leader(&config));
         #[cfg(feature = "monitor")]
-        let required_peers = RequiredPeers::new::<A>(&protocol, &self.members, node);
+        let required_peers = RequiredPeers::new::<A>(&protocol_options, &self.members, node);
         #[cfg(feature = "monitor")]
         let has_separate_service_task = self.options.placement == runtime::Placement::Apart;
         let isolation = super::isolation::IsolationDetector::new::<A>(
-            &protocol,
+            &protocol_options,
             &self.members,
             node,
             &endpoint,
@@ -211,7 +211,7 @@ impl Assembly {
             node,
             boot,
             members: self.members,
-            protocol,
+            protocol: protocol_options,
             options: self.options,
             recovered: Vec::new(),
             durable: self.durable_lsn,
@@ -228,14 +228,14 @@ impl Assembly {
         context.among = tenancy.is_shared().then_some(&awake_groups);
         context.own_disk = Some(self.own_disk);
         context.records = Some(&self.records);
-        let running = runtime::start_on::<A, _>(parts, service, snapshots, &context)?;
+        let runtime_node = runtime::start_on::<A, _>(parts, service, snapshots, &context)?;
         // The handshake carries one claim per node, that of group 0. Other groups check the
         // sender's identity in each message: see `host::identity`.
         if self.group == GROUP_ZERO {
-            endpoint.follow_rosters(self.own_disk, running.rosters());
+            endpoint.follow_rosters(self.own_disk, runtime_node.rosters());
         }
         if let Some(transfers) = &transfers {
-            let (watch, disk_watch) = (running.watch(), running.watch());
+            let (watch, disk_watch) = (runtime_node.watch(), runtime_node.watch());
             transfers.register_applied_index(move || Index(watch.counts().applied));
             transfers.register_space_check(move || !disk_watch.status().disk_full);
         }
@@ -243,24 +243,24 @@ impl Assembly {
         if transfers_leadership && let Some(transfers) = &transfers {
             let full_disk_monitor = FullDiskMonitor {
                 group: self.group,
-                watch: running.watch(),
-                handle: running.handle().clone(),
-                members: running.group(),
+                watch: runtime_node.watch(),
+                handle: runtime_node.handle().clone(),
+                members: runtime_node.group(),
                 transfers: Arc::clone(transfers),
             };
-            full_disk_monitor.start(&endpoint, Box::pin(running.ended()));
+            full_disk_monitor.start(&endpoint, Box::pin(runtime_node.ended()));
         }
         if let Some(checksums) = checksums.clone() {
-            let (handle, watch) = (running.handle().clone(), running.watch());
+            let (handle, watch) = (runtime_node.handle().clone(), runtime_node.watch());
             let replica = checksums::Replica { handle, watch };
-            checksums.start(&endpoint, replica, Box::pin(running.ended()));
+            checksums.start(&endpoint, replica, Box::pin(runtime_node.ended()));
         }
         let participation = Participation::new(
             &endpoint,
             node,
             self.group,
             A::CONTRACT,
-            running.watch(),
+            runtime_node.watch(),
             isolation,
         );
         let status_source = Arc::new(inspect::StatusSource {
@@ -269,8 +269,8 @@ impl Assembly {
             node,
             boot,
             disk: self.own_disk.id(),
-            watch: running.watch(),
-            membership: running.group(),
+            watch: runtime_node.watch(),
+            membership: runtime_node.group(),
             stats: endpoint.stats(),
             transfers: transfers.clone(),
             checksums,
@@ -290,20 +290,21 @@ impl Assembly {
         let backups = transfers
             .clone()
             .filter(|_| A::CONTRACT == Contract::ReplicatedLog);
-        let backups = backups.map(|transfers| Arc::new(Backups::new(transfers, running.watch())));
+        let backups =
+            backups.map(|transfers| Arc::new(Backups::new(transfers, runtime_node.watch())));
         let gateway = ReplicaGateway {
             participation,
             node,
             report_unreachable: endpoint.weak_report_replica_lost(self.group),
             group: self.group,
-            handle: running.handle().clone(),
-            watch: running.watch(),
+            handle: runtime_node.handle().clone(),
+            watch: runtime_node.watch(),
             backups: backups.clone(),
             #[cfg(feature = "monitor")]
             durations: durations.clone(),
         };
         let running_node = RunningNode {
-            running,
+            running: runtime_node,
             endpoint,
             tenancy,
             address,

@@ -144,8 +144,10 @@ impl Backups {
         &self,
         min_index: Index,
     ) -> Result<Option<(Manifest, OpenFile)>, BackupError> {
-        let newest = self.transfers.store.newest_self_contained();
-        let Some(manifest) = newest.filter(|newest| newest.index >= min_index.max(Index(1))) else {
+        let newest_manifest = self.transfers.store.newest_self_contained();
+        let Some(manifest) = newest_manifest
+            .filter(|newest_manifest| newest_manifest.index >= min_index.max(Index(1)))
+        else {
             return Ok(None);
         };
         match self.open(manifest.id, true) {
@@ -217,13 +219,13 @@ impl Backups {
             SnapshotError::Missing { .. } => BackupError::Outdated,
             error => error.into(),
         })?;
-        let (chunk, size) = blocking(move || {
+        let (chunk, snapshot_bytes) = blocking(move || {
             let file = file.lock().unwrap_or_else(PoisonError::into_inner);
             let chunk = file.read(offset, max_bytes.min(CHUNK_BYTES_MAX) as usize)?;
             Ok::<_, SnapshotError>((chunk, file.size()))
         })
         .await?;
-        if offset + chunk.len() as u64 >= size {
+        if offset + chunk.len() as u64 >= snapshot_bytes {
             self.release(id);
         }
         Ok(chunk.into())
@@ -272,8 +274,8 @@ mod tests {
     /// Nothing was applied since the previous backup, so its snapshot would normally be reused.
     #[tokio::test]
     async fn a_snapshot_corrupted_on_disk_is_not_backed_up() {
-        let temp = tempfile::tempdir().unwrap();
-        let dir = temp.path().join("cluster");
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir.path().join("cluster");
         let cluster = ClusterDir::open_or_create(&dir, &free_addresses(1)).unwrap();
         let node = cluster.start::<Raft, _>(NodeId(1), KeyValue::default());
         let node = node.await.unwrap();
@@ -295,35 +297,41 @@ mod tests {
     /// A backup over a slow link finishes later than a local one.
     #[tokio::test]
     async fn a_snapshot_is_retained_until_its_last_backup_finishes() {
-        let temp = tempfile::tempdir().unwrap();
-        let dir = temp.path().join("cluster");
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir.path().join("cluster");
         let cluster = ClusterDir::open_or_create(&dir, &free_addresses(1)).unwrap();
         let node = cluster.start::<Raft, _>(NodeId(1), KeyValue::default());
         let node = node.await.unwrap();
         node.wait_until_ready().await.unwrap();
         let backups = node.backups.as_ref().unwrap();
-        let applied = || Index(node.counts().applied);
-        let (slow, _) = backups.snapshot_including(applied()).await.unwrap();
-        let (fast, _) = backups.snapshot_including(applied()).await.unwrap();
-        assert_eq!(slow.id, fast.id);
-        let snapshot_bytes = u32::try_from(fast.size).unwrap();
+        let applied_index = || Index(node.counts().applied);
+        let (slow_manifest, _) = backups.snapshot_including(applied_index()).await.unwrap();
+        let (fast_manifest, _) = backups.snapshot_including(applied_index()).await.unwrap();
+        assert_eq!(slow_manifest.id, fast_manifest.id);
+        let snapshot_bytes = u32::try_from(fast_manifest.size).unwrap();
         // The first response is lost.
         for _ in 0..2 {
-            backups.read(fast.id, 0, snapshot_bytes).await.unwrap();
+            backups
+                .read(fast_manifest.id, 0, snapshot_bytes)
+                .await
+                .unwrap();
         }
 
-        let session = node
+        let open_response = node
             .handle()
             .call(ClientId(1), Sequence(0), Bytes::new())
             .await;
-        assert!(matches!(session, Answer::Done(_)), "{session:?}");
-        let (newer, _) = backups.snapshot_including(applied()).await.unwrap();
-        assert!(newer.index > slow.index);
+        assert!(
+            matches!(open_response, Answer::Done(_)),
+            "{open_response:?}"
+        );
+        let (newer_manifest, _) = backups.snapshot_including(applied_index()).await.unwrap();
+        assert!(newer_manifest.index > slow_manifest.index);
         let store = &backups.transfers.store;
-        store.retire_before(newer.id).unwrap();
+        store.retire_before(newer_manifest.id).unwrap();
         assert_eq!(
             backups
-                .read(slow.id, 0, snapshot_bytes)
+                .read(slow_manifest.id, 0, snapshot_bytes)
                 .await
                 .unwrap()
                 .len(),
@@ -336,8 +344,8 @@ mod tests {
     /// it.
     #[tokio::test]
     async fn reading_a_deleted_snapshot_advises_a_new_backup() {
-        let temp = tempfile::tempdir().unwrap();
-        let dir = temp.path().join("cluster");
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir.path().join("cluster");
         let cluster = ClusterDir::open_or_create(&dir, &free_addresses(1)).unwrap();
         let node = cluster.start::<Raft, _>(NodeId(1), KeyValue::default());
         let node = node.await.unwrap();

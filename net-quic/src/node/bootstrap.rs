@@ -130,7 +130,7 @@ impl BootstrapRecord {
             .read(&directory.dir.join(FILE), FILE_BYTES_MAX)
         {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(map_io_error("read", directory))?,
+            read_result => read_result.map_err(map_io_error("read", directory))?,
         };
         let record = str::from_utf8(&bytes).ok().and_then(Self::parse);
         let message = "it is damaged. Replace its content with the three lines `named`, `confirmed` \
@@ -348,15 +348,15 @@ impl ConfirmationWaiter {
 
     /// False once the replica has stopped.
     fn is_current(&self) -> bool {
-        let current = self.bootstrap.hold_of(self.hold.group);
+        let current_hold = self.bootstrap.hold_of(self.hold.group);
         // Compare identities, because a restarted replica of this group has a new hold.
-        current.is_some_and(|current| Arc::ptr_eq(&current, &self.hold))
+        current_hold.is_some_and(|current_hold| Arc::ptr_eq(&current_hold, &self.hold))
     }
 
     async fn query_peers(&mut self) {
         for node in self.hold.awaited_nodes() {
-            let mut received = self.confirmations.received.lock().await;
-            let reply = match received.contains(&node) {
+            let mut confirmed_nodes = self.confirmations.received.lock().await;
+            let reply = match confirmed_nodes.contains(&node) {
                 true => Some(Confirmation::FirstDisk),
                 false => self.query.query(node, self.hold.group).await,
             };
@@ -367,7 +367,7 @@ impl ConfirmationWaiter {
                     let awaited_nodes = self.hold.awaited_nodes().into_iter();
                     return awaited_nodes.for_each(|node| self.hold.record_confirmation(node));
                 }
-                Some(Confirmation::FirstDisk) => drop(received.insert(node)),
+                Some(Confirmation::FirstDisk) => drop(confirmed_nodes.insert(node)),
                 Some(Confirmation::GroupDisk) => self.needs_group_entry = true,
                 Some(Confirmation::OtherDisk) | None => continue,
             }
@@ -377,9 +377,9 @@ impl ConfirmationWaiter {
 
     /// Makes the confirmations durable, so that a restart needs no more than a majority.
     async fn store(&self) -> Result<(), StartError> {
-        let received = self.confirmations.received.lock().await;
+        let confirmed_nodes = self.confirmations.received.lock().await;
         let mut record = self.confirmations.stored().clone();
-        record.confirmed_by.extend(received.iter());
+        record.confirmed_by.extend(confirmed_nodes.iter());
         record
             .groups
             .extend(self.needs_group_entry.then_some(self.hold.group));
@@ -414,10 +414,10 @@ mod tests {
 
     #[test]
     fn a_replica_waits_for_all_others_unless_all_their_disks_were_named() {
-        let awaited_nodes = |named_nodes, confirmed, group| {
+        let awaited_nodes = |named_nodes, confirmed_by, group| {
             let record = BootstrapRecord {
                 with_named_disks: nodes(named_nodes),
-                confirmed_by: nodes(confirmed),
+                confirmed_by: nodes(confirmed_by),
                 groups: [GroupId(9)].into(),
                 ..BootstrapRecord::default()
             };

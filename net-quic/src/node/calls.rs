@@ -128,14 +128,14 @@ impl Gateway for ReplicaGateway {
         self.handle.manage(operation).await
     }
 
-    async fn keep_backup(&self, from: Index) -> Result<Manifest, String> {
-        if let Some(uncertainty) = self.participation.doubt() {
-            return Err(uncertainty.to_string());
+    async fn keep_backup(&self, min_index: Index) -> Result<Manifest, String> {
+        if let Some(doubt) = self.participation.doubt() {
+            return Err(doubt.to_string());
         }
         let backups = self.backups.as_ref().ok_or(BackupError::NothingKept);
         let snapshot = backups
             .map_err(|error| error.to_string())?
-            .snapshot_including(from)
+            .snapshot_including(min_index)
             .await;
         snapshot
             .map(|(manifest, _)| manifest)

@@ -32,7 +32,7 @@ impl CheckedFile {
         let path = dir.join(self.name);
         let mut bytes = match files.read(&path, FILE_BYTES_MAX) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            read => Bytes::from(read.map_err(map_io_error("read", &path))?),
+            read_result => Bytes::from(read_result.map_err(map_io_error("read", &path))?),
         };
         let checksum = bytes.split_off(bytes.len().saturating_sub(CHECKSUM_BYTES));
         let is_intact = digest(&SHA256, &bytes).as_ref()[..CHECKSUM_BYTES] == checksum[..];

@@ -143,14 +143,14 @@ impl Checksums {
             equal: comparison.is_equal,
         });
         let to_status = |record: &ChecksumRecord| {
-            let local = record.local_checksum.as_ref();
+            let local_checksum = record.local_checksum.as_ref();
             ChecksumStatus {
                 index: record.index.0,
-                value: local
-                    .and_then(|local| local.as_ref().ok())
+                value: local_checksum
+                    .and_then(|local_checksum| local_checksum.as_ref().ok())
                     .map(|value| format!("{value:016x}")),
-                error: local
-                    .and_then(|local| local.as_ref().err())
+                error: local_checksum
+                    .and_then(|local_checksum| local_checksum.as_ref().err())
                     .map(ToString::to_string),
             }
         };
@@ -172,7 +172,7 @@ impl Checksums {
             return;
         }
         let Some(&mut ChecksumRecord {
-            local_checksum: Some(Ok(local)),
+            local_checksum: Some(Ok(local_value)),
             reference: Some(reference),
             ..
         }) = state.find_record(index)
@@ -180,7 +180,7 @@ impl Checksums {
             return;
         };
         let (node, reference_node, is_equal) =
-            (self.node, reference.node, local == reference.value);
+            (self.node, reference.node, local_value == reference.value);
         // A leader learns nothing from its own checksum. Its followers report any mismatch.
         let is_informative = reference_node != node || reference.is_majority;
         state.comparison = is_informative.then_some(Comparison {
@@ -191,7 +191,7 @@ impl Checksums {
         if !is_equal {
             tracing::error!(
                 group = self.group.0,
-                "replicas have diverged: at index {index}, node {node} has checksum {local:016x} and \
+                "replicas have diverged: at index {index}, node {node} has checksum {local_value:016x} and \
                  node {reference_node} has {:016x}; replace the replica that differs from the majority",
                 reference.value
             );
@@ -324,9 +324,12 @@ mod tests {
 
     #[test]
     fn the_majority_overrules_the_leader_in_either_order() {
-        let leader = Reference::of_leader(Index(5), LOCAL_NODE, 6);
-        let majority = Reference::of_majority(Index(5), NodeId(1), 7);
-        for references in [[leader, majority], [majority, leader]] {
+        let leader_reference = Reference::of_leader(Index(5), LOCAL_NODE, 6);
+        let majority_reference = Reference::of_majority(Index(5), NodeId(1), 7);
+        for references in [
+            [leader_reference, majority_reference],
+            [majority_reference, leader_reference],
+        ] {
             let checksums = checksums_in_progress(&[5]);
             checksums.finish_computation(Index(5), Ok(6));
             for reference in references {

@@ -153,8 +153,8 @@ impl DataDirectory {
             Err(error) => return Err(map_io_error("list", &self.dir)(error)),
         };
         // Sort first, because the map is a sorted vector.
-        let numbers = names.iter().filter_map(|name| name.parse().ok());
-        let groups: BTreeSet<_> = numbers.map(GroupId).collect();
+        let group_numbers = names.iter().filter_map(|name| name.parse().ok());
+        let groups: BTreeSet<_> = group_numbers.map(GroupId).collect();
         let records = groups.into_iter().map(|group| {
             let bootstrap_record =
                 Founding::read(&*self.files, &self.numbered_subdirectory(group).dir)?;

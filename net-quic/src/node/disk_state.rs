@@ -53,28 +53,30 @@ pub(super) fn bind(
     let Some(DataDirectory { files, dir }) = directory else {
         return Ok(());
     };
-    let marker = dir.join(UNSTARTED_FILE);
+    let marker_path = dir.join(UNSTARTED_FILE);
     let map_io_error = |operation| {
-        let file = marker.clone();
+        let file = marker_path.clone();
         move |source| OpenError::Io {
             operation,
             file,
             source,
         }
     };
-    let is_seeded = match files.read(&marker, 1 << 10) {
+    let is_seeded = match files.read(&marker_path, 1 << 10) {
         Err(error) if error.kind() == ErrorKind::NotFound => false,
-        read => read.map(|_| true).map_err(map_io_error("read"))?,
+        read_result => read_result.map(|_| true).map_err(map_io_error("read"))?,
     };
-    check_and_set_owner(machine, log, is_seeded).map_err(|(state, reason)| {
+    check_and_set_owner(machine, log, is_seeded).map_err(|(state_location, reason)| {
         StartError::ForeignState {
-            state,
+            state: state_location,
             dir: dir.clone(),
             reason,
         }
     })?;
     if is_seeded {
-        let remove_result = files.remove(&marker).and_then(|()| files.sync_dir(dir));
+        let remove_result = files
+            .remove(&marker_path)
+            .and_then(|()| files.sync_dir(dir));
         remove_result.map_err(map_io_error("delete"))?;
     }
     Ok(())
@@ -91,7 +93,7 @@ fn check_and_set_owner(
     log: OpenedLog,
     is_seeded: bool,
 ) -> Result<(), (String, String)> {
-    let (applied, on_disk) = (machine.applied(), machine.on_disk());
+    let (applied_index, on_disk) = (machine.applied(), machine.on_disk());
     let reject = |reason| {
         let location = on_disk.as_ref().map(|state| state.location.clone());
         let location = location.unwrap_or_else(|| "the application's state on disk".to_owned());
@@ -101,9 +103,9 @@ fn check_and_set_owner(
     let stored_owner = on_disk.as_ref().map(|state| state.owner.as_deref());
     let has_never_run = is_seeded || (log.is_blank && stored_owner != Some(Some(&owner)));
     // A state without commands is empty, whichever log it was opened for.
-    if applied > Index::ZERO && has_never_run {
+    if applied_index > Index::ZERO && has_never_run {
         return reject(format!(
-            "it has applied entries up to {applied}, but no node has run on this directory"
+            "it has applied entries up to {applied_index}, but no node has run on this directory"
         ));
     }
     let Some(stored_owner) = stored_owner else {
@@ -111,7 +113,7 @@ fn check_and_set_owner(
     };
     match stored_owner {
         Some(stored_owner) if stored_owner == owner => return Ok(()),
-        Some(stored_owner) if applied > Index::ZERO => {
+        Some(stored_owner) if applied_index > Index::ZERO => {
             return reject(format!("it belongs to {stored_owner}, and this is {owner}"));
         }
         _ => machine.set_owner(&owner),
@@ -170,23 +172,24 @@ mod tests {
 
     #[test]
     fn a_state_that_stores_its_owner_opens_only_with_its_own_log() {
-        let mut state = TestMachine {
+        let mut machine = TestMachine {
             applied: Index(5),
             on_disk: Some(OnDisk::new("state.db", None)),
         };
-        assert_eq!(check_and_set_owner(&mut state, LOG, false), Ok(()));
+        assert_eq!(check_and_set_owner(&mut machine, LOG, false), Ok(()));
         let owner = "group 3 of node 2 on disk 000000000000000000000000000000ab";
-        assert_eq!(state.on_disk().unwrap().owner.as_deref(), Some(owner));
-        assert_eq!(check_and_set_owner(&mut state, LOG, false), Ok(()));
+        assert_eq!(machine.on_disk().unwrap().owner.as_deref(), Some(owner));
+        assert_eq!(check_and_set_owner(&mut machine, LOG, false), Ok(()));
 
         let (group, disk) = (GroupId(4), DiskId(0xac));
-        for other in [OpenedLog { group, ..LOG }, OpenedLog { disk, ..LOG }] {
-            let (location, reason) = check_and_set_owner(&mut state, other, false).unwrap_err();
+        for other_log in [OpenedLog { group, ..LOG }, OpenedLog { disk, ..LOG }] {
+            let (location, reason) =
+                check_and_set_owner(&mut machine, other_log, false).unwrap_err();
             assert!(location == "state.db" && reason.contains(owner), "{reason}");
         }
-        state.applied = Index::ZERO;
+        machine.applied = Index::ZERO;
         assert_eq!(
-            check_and_set_owner(&mut state, OpenedLog { disk, ..LOG }, false),
+            check_and_set_owner(&mut machine, OpenedLog { disk, ..LOG }, false),
             Ok(())
         );
     }
@@ -198,16 +201,16 @@ mod tests {
             is_blank: true,
             ..LOG
         };
-        let mut state = TestMachine {
+        let mut machine = TestMachine {
             applied: Index::ZERO,
             on_disk: Some(OnDisk::new("state.db", None)),
         };
-        assert_eq!(check_and_set_owner(&mut state, blank_log, false), Ok(()));
-        state.applied = Index(13);
-        assert_eq!(check_and_set_owner(&mut state, blank_log, false), Ok(()));
-        assert!(check_and_set_owner(&mut state, blank_log, true).is_err());
+        assert_eq!(check_and_set_owner(&mut machine, blank_log, false), Ok(()));
+        machine.applied = Index(13);
+        assert_eq!(check_and_set_owner(&mut machine, blank_log, false), Ok(()));
+        assert!(check_and_set_owner(&mut machine, blank_log, true).is_err());
         let disk = DiskId(0xac);
-        assert!(check_and_set_owner(&mut state, OpenedLog { disk, ..blank_log }, false).is_err());
+        assert!(check_and_set_owner(&mut machine, OpenedLog { disk, ..blank_log }, false).is_err());
     }
 
     #[test]

@@ -72,8 +72,11 @@ pub(super) struct OpenedStorage {
 impl OpenedStorage {
     /// The groups that have ever written a record.
     pub(super) fn logged_groups(&self) -> Vec<GroupId> {
-        let logged = self.last_lsns.iter().filter(|(_, last)| **last > Lsn::ZERO);
-        logged.map(|(group, _)| *group).collect()
+        let logged_entries = self
+            .last_lsns
+            .iter()
+            .filter(|(_, last_lsn)| **last_lsn > Lsn::ZERO);
+        logged_entries.map(|(group, _)| *group).collect()
     }
 }
 
@@ -102,27 +105,27 @@ pub(super) async fn open(
     };
     // Opening reads the whole log, so keep it off the runtime's worker threads.
     let log_reports = reports.clone();
-    let (opened, records, lineage) = run_blocking(move || {
+    let (opened_wal, records, lineage) = run_blocking(move || {
         let directory = DataDirectory {
             files: Arc::clone(&files),
             dir: dir.clone(),
         };
         let lineage = LineageStore::new(directory, log_reports)?;
         let (completion, bytes_max) = (lineage.completion(), Eviction::BYTES_DEFAULT);
-        let (opened, records) =
+        let (opened_wal, records) =
             Wal::open_within(files, &dir, identity, options, completion, bytes_max)?;
-        lineage.record_start(&opened)?;
-        Ok((opened, records, lineage))
+        lineage.record_start(&opened_wal)?;
+        Ok((opened_wal, records, lineage))
     })
     .await?;
-    let last_lsns = opened.groups().collect();
+    let last_lsns = opened_wal.groups().collect();
     Ok(OpenedStorage {
-        disk: SharedDisk::new(opened.wal, reports),
-        boot: opened.boot,
-        disk_id: opened.disk,
+        disk: SharedDisk::new(opened_wal.wal, reports),
+        boot: opened_wal.boot,
+        disk_id: opened_wal.disk,
         records,
         last_lsns,
-        report: opened.report,
+        report: opened_wal.report,
         lineage: Some(lineage),
     })
 }

@@ -296,20 +296,24 @@ pub(super) fn determine_initial_members<A: Runnable>(
     options: &A::Options,
     disk_state: &DiskState<'_>,
 ) -> Option<Founders> {
-    let nodes = Founders::Nodes(expected.initial_members.iter().collect());
+    let configured_members = Founders::Nodes(expected.initial_members.iter().collect());
     if disk_state.records.is_empty() {
-        return Some(nodes);
+        return Some(configured_members);
     }
     let config = A::config(options, &expected.initial_members, disk_state.node).ok()?;
     let log_memory = consensus_core::log::Eviction::BYTES_DEFAULT;
-    let recovered = consensus_core::runtime::recover::<A>(
+    let recover_result = consensus_core::runtime::recover::<A>(
         config,
         disk_state.boot,
         disk_state.records,
         log_memory,
     );
-    let (protocol, _) = recovered.ok()?;
-    Some(protocol.membership().map_or(nodes, |_| Founders::InLog))
+    let (protocol, _) = recover_result.ok()?;
+    Some(
+        protocol
+            .membership()
+            .map_or(configured_members, |_| Founders::InLog),
+    )
 }
 
 /// Checks that a data directory belongs to a node of `protocol` in a group whose initial members

@@ -73,9 +73,9 @@ impl FullDiskMonitor {
 
     /// Tries each candidate in turn. Returns false if this node still leads with a full disk.
     async fn try_transfer_leadership(&self, view: &LogView) -> bool {
-        let members = self.members.borrow().clone();
-        let is_voter = |node| members.as_ref().is_none_or(|group| group.is_voter(node));
-        let voter_count = members.as_ref().map(|group| group.members.voters.len());
+        let membership = self.members.borrow().clone();
+        let is_voter = |node| membership.as_ref().is_none_or(|group| group.is_voter(node));
+        let voter_count = membership.as_ref().map(|group| group.members.voters.len());
         let voter_count = voter_count.unwrap_or(view.peers.len() + 1);
         // A voter that needs a snapshot would take too long to catch up.
         let voters = view.peers.iter();
@@ -147,8 +147,8 @@ fn rank_successors(
         return Vec::new();
     }
     for nodes in [&mut nodes_with_space, &mut nodes_with_unknown_space] {
-        let first = group.0 as usize % nodes.len().max(1);
-        nodes.rotate_left(first);
+        let rotation = group.0 as usize % nodes.len().max(1);
+        nodes.rotate_left(rotation);
     }
     nodes_with_space.append(&mut nodes_with_unknown_space);
     nodes_with_space
@@ -165,19 +165,19 @@ mod tests {
             let nodes = [2, 3, 4, 5].map(NodeId).into_iter().zip(space_reports);
             rank_successors(GroupId(group), 5, nodes)
         };
-        let (has_space, full) = (Some(true), Some(false));
+        let (has_space, no_space) = (Some(true), Some(false));
         assert_eq!(
-            candidates(0, [has_space, has_space, full, has_space]),
+            candidates(0, [has_space, has_space, no_space, has_space]),
             [2, 3, 5].map(NodeId)
         );
         assert_eq!(
-            candidates(0, [None, has_space, None, full]),
+            candidates(0, [None, has_space, None, no_space]),
             [3, 2, 4].map(NodeId)
         );
-        assert_eq!(candidates(0, [full; 4]), []);
+        assert_eq!(candidates(0, [no_space; 4]), []);
         // Different groups prefer different successors.
         assert_eq!(
-            candidates(1, [has_space, has_space, full, has_space]),
+            candidates(1, [has_space, has_space, no_space, has_space]),
             [3, 5, 2].map(NodeId)
         );
     }
@@ -186,41 +186,41 @@ mod tests {
     /// need to restart.
     #[test]
     fn no_other_voter_leads_where_most_disks_are_full() {
-        let (group, [two, three]) = (GroupId(0), [2, 3].map(NodeId));
-        let (has_space, full) = (Some(true), Some(false));
+        let (group, [node_2, node_3]) = (GroupId(0), [2, 3].map(NodeId));
+        let (has_space, no_space) = (Some(true), Some(false));
         assert_eq!(
-            rank_successors(group, 3, [(two, full), (three, has_space)]),
+            rank_successors(group, 3, [(node_2, no_space), (node_3, has_space)]),
             []
         );
-        assert_eq!(rank_successors(group, 2, [(two, full)]), []);
-        let space_reports = [(two, None), (three, has_space)];
-        assert_eq!(rank_successors(group, 3, space_reports), [three, two]);
+        assert_eq!(rank_successors(group, 2, [(node_2, no_space)]), []);
+        let space_reports = [(node_2, None), (node_3, has_space)];
+        assert_eq!(rank_successors(group, 3, space_reports), [node_3, node_2]);
     }
 
     /// One full disk must not stop a group that has a majority, for example during a rolling
     /// restart.
     #[test]
     fn one_full_disk_stops_neither_a_group_of_two_nor_one_with_a_node_down() {
-        let (group, three, has_space) = (GroupId(0), NodeId(3), Some(true));
-        assert_eq!(rank_successors(group, 2, [(three, has_space)]), [three]);
+        let (group, node_3, has_space) = (GroupId(0), NodeId(3), Some(true));
+        assert_eq!(rank_successors(group, 2, [(node_3, has_space)]), [node_3]);
         // A node that is down does not reply.
-        assert_eq!(rank_successors(group, 3, [(three, has_space)]), [three]);
+        assert_eq!(rank_successors(group, 3, [(node_3, has_space)]), [node_3]);
     }
 
     /// Otherwise all groups of the node would change leaders and never change back.
     #[tokio::test(start_paused = true)]
     async fn a_briefly_full_disk_causes_no_leadership_transfer() {
-        let (fill_count, checks) = (Cell::new(0), Cell::new(0));
+        let (fill_count, check_count) = (Cell::new(0), Cell::new(0));
         let disk_filled = || {
             fill_count.set(fill_count.get() + 1);
             ready(())
         };
         // The disk has space again at the first check.
         let is_full = || {
-            checks.set(checks.get() + 1);
-            checks.get() > 1
+            check_count.set(check_count.get() + 1);
+            check_count.get() > 1
         };
         wait_until_persistently_full(disk_filled, is_full).await;
-        assert_eq!((fill_count.get(), checks.get()), (2, 2));
+        assert_eq!((fill_count.get(), check_count.get()), (2, 2));
     }
 }

@@ -70,7 +70,7 @@ impl StatusSource {
     /// A sentence with the reason why it cannot.
     #[cfg(feature = "monitor")]
     pub(super) fn check_ready(&self) -> Result<(), String> {
-        let (status, applied) = (self.watch.status(), self.watch.counts().applied);
+        let (status, applied_index) = (self.watch.status(), self.watch.counts().applied);
         if self.watch.has_stopped() {
             return Err("the replica has stopped".to_owned());
         }
@@ -84,24 +84,24 @@ impl StatusSource {
         if self.needs_leader && status.leader.is_none() {
             return Err("no leader is known".to_owned());
         }
-        let (mut connected, _) = (self.transport_status)();
-        self.participation.retain_compatible(&mut connected);
+        let (mut connected_nodes, _) = (self.transport_status)();
+        self.participation.retain_compatible(&mut connected_nodes);
         let membership = self.membership.borrow().clone();
         let log_membership = membership.as_deref().filter(|_| status.log.is_some());
         let leader_and_members = status
             .leader
             .zip(log_membership.map(|membership| &membership.members));
         self.required_peers
-            .check(self.node, &connected, leader_and_members)?;
+            .check(self.node, &connected_nodes, leader_and_members)?;
         let transfers = self.transfers.as_ref().map(|transfers| transfers.status());
-        let incoming = transfers.and_then(|status| status.receiving);
-        let lag = snapshot_lag(incoming, applied).or_else(|| self.watch.lag());
+        let incoming_snapshot = transfers.and_then(|status| status.receiving);
+        let lag = snapshot_lag(incoming_snapshot, applied_index).or_else(|| self.watch.lag());
         lag.map_or(Ok(()), |lag| Err(lag.to_string()))
     }
 
     /// The status as JSON. Fields may be added, but never renamed.
     pub(super) fn status_json(&self) -> String {
-        let (connected, certificate_expires) = (self.transport_status)();
+        let (connected_nodes, certificate_validity) = (self.transport_status)();
         let round_trips = (self.round_trips)();
         let status = self.watch.status();
         let snapshots = self.transfers.as_ref().map(|transfers| transfers.status());
@@ -153,8 +153,8 @@ impl StatusSource {
             boot: Some(self.boot.0.into()),
             disk: Some(self.disk.to_string()),
             disk_full: Some(status.disk_full),
-            connected: connected.iter().map(|node| node.0).collect(),
-            certificate_expires_seconds: Some(certificate_expires.as_secs()),
+            connected: connected_nodes.iter().map(|node| node.0).collect(),
+            certificate_expires_seconds: Some(certificate_validity.as_secs()),
             counts: collect_by_name(counts.iter()),
             transport: collect_by_name(self.stats.all()),
             settings: Some(participation.settings),
@@ -170,8 +170,8 @@ impl StatusSource {
 /// The entries of an incoming snapshot that are not applied yet. A replica that needs a snapshot is
 /// behind at once, however recently it kept up.
 #[cfg(feature = "monitor")]
-fn snapshot_lag(incoming: Option<Transfer>, applied: u64) -> Option<Lag> {
-    let missing_entries = incoming?.index.0.saturating_sub(applied);
+fn snapshot_lag(incoming_snapshot: Option<Transfer>, applied_index: u64) -> Option<Lag> {
+    let missing_entries = incoming_snapshot?.index.0.saturating_sub(applied_index);
     (missing_entries > 0).then_some(Lag::Entries(missing_entries))
 }
 
@@ -184,10 +184,10 @@ pub(super) fn collect_by_name<T>(
         .collect()
 }
 
-fn membership_status(group: &Group, participation: &Participation) -> MembershipStatus {
+fn membership_status(membership: &Group, participation: &Participation) -> MembershipStatus {
     let address_text = |member: &Member| {
         // Show the address as the log has it, even if it is not connectable.
-        let socket = crate::address_of(member).map(|address_text| address_text.to_string());
+        let socket = crate::address_of(member).map(|address| address.to_string());
         socket.or_else(|| Some(crate::host_of(member)?.to_string()))
     };
     let member_status = |member: &Member| {
@@ -202,13 +202,14 @@ fn membership_status(group: &Group, participation: &Participation) -> Membership
             address: address_text(member),
         }
     };
-    let list = |members: &[Member]| members.iter().map(member_status).collect::<Vec<_>>();
+    let member_statuses =
+        |members: &[Member]| members.iter().map(member_status).collect::<Vec<_>>();
     MembershipStatus {
-        index: group.index.0,
-        settled: group.is_settled,
-        voters: list(&group.members.voters),
-        outgoing: list(&group.members.outgoing),
-        learners: list(&group.members.learners),
+        index: membership.index.0,
+        settled: membership.is_settled,
+        voters: member_statuses(&membership.members.voters),
+        outgoing: member_statuses(&membership.members.outgoing),
+        learners: member_statuses(&membership.members.learners),
     }
 }
 
@@ -224,14 +225,17 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The last index and the commit index. The view is published periodically while `applied` is
+/// The last index and the commit index. The view is published periodically while `applied_index` is
 /// always current, and an applied entry is necessarily stored and committed.
-pub(super) fn last_and_committed(view: &LogView, applied: u64) -> (u64, u64) {
-    (view.last.0.max(applied), view.commit.0.max(applied))
+pub(super) fn last_and_committed(view: &LogView, applied_index: u64) -> (u64, u64) {
+    (
+        view.last.0.max(applied_index),
+        view.commit.0.max(applied_index),
+    )
 }
 
-fn log_status(view: &LogView, applied: u64) -> LogStatus {
-    let (last, committed) = last_and_committed(view, applied);
+fn log_status(view: &LogView, applied_index: u64) -> LogStatus {
+    let (last_index, commit_index) = last_and_committed(view, applied_index);
     let peer_status = |peer: &PeerView| PeerStatus {
         node: peer.node.0,
         matched: peer.matched.0,
@@ -242,9 +246,9 @@ fn log_status(view: &LogView, applied: u64) -> LogStatus {
     LogStatus {
         role: view.role.name().to_owned(),
         epoch: view.epoch.to_string(),
-        last,
-        commit: committed,
-        applied,
+        last: last_index,
+        commit: commit_index,
+        applied: applied_index,
         base: view.base.0,
         bytes: view.bytes as u64,
         peers: view.peers.iter().map(peer_status).collect::<Vec<_>>(),

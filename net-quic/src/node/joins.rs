@@ -141,7 +141,7 @@ impl JoinRecord {
             {
                 return Ok(None);
             }
-            read => read.map_err(map_io_error("read", &file))?,
+            read_result => read_result.map_err(map_io_error("read", &file))?,
         };
         let record = str::from_utf8(&bytes).ok().and_then(Self::parse);
         let message = "it is damaged: make its two lines equal, or have the group readmit the node";

@@ -45,35 +45,35 @@ impl<A: LogProtocol> ReplicaNode<A> {
     {
         // Follow the protocol's view of the leader. The service's view (`leaderships`) is queued
         // behind commands, so a slow application would delay the cancellation.
-        let leader = self.node.running.watch().led();
-        let (node, replica) = (self.id(), self.watch.clone());
+        let leadership_rx = self.node.running.watch().led();
+        let (node, replica_watch) = (self.id(), self.watch.clone());
         let is_ready = move || {
-            let replica = replica.clone();
+            let replica_watch = replica_watch.clone();
             async move {
-                let ready = replica.wait_until_ready().await;
-                ready.is_some_and(|ready| ready.leadership.leader == Some(node))
+                let progress = replica_watch.wait_until_ready().await;
+                progress.is_some_and(|progress| progress.leadership.leader == Some(node))
             }
         };
-        supervise(node, leader, is_ready, task)
+        supervise(node, leadership_rx, is_ready, task)
     }
 }
 
-/// Runs `task` in each epoch that `leader` assigns to `node`, once `is_ready` returns true. Returns
-/// when `leader` is closed.
+/// Runs `task` in each epoch that `leadership_rx` assigns to `node`, once `is_ready` returns true. Returns
+/// when `leadership_rx` is closed.
 async fn supervise<R: Future<Output = bool>, F: Future<Output = ()>>(
     node: NodeId,
-    mut leader: watch::Receiver<(Epoch, Option<NodeId>)>,
+    mut leadership_rx: watch::Receiver<(Epoch, Option<NodeId>)>,
     mut is_ready: impl FnMut() -> R,
     mut task: impl FnMut(Epoch) -> F,
 ) {
     loop {
-        let current_leadership = *leader.borrow_and_update();
+        let current_leadership = *leadership_rx.borrow_and_update();
         // The channel keeps only its newest value, so a short loss of leadership may be missed.
         // Comparing epochs detects it, because every election has a new epoch.
         let ignores_loss =
             current_leadership.1 == Some(node) && NodeBug::UncancelledLeaderTask.is_planted();
         let leadership_changed = async {
-            leader
+            leadership_rx
                 .wait_for(|latest| *latest != current_leadership && !ignores_loss)
                 .await
                 .is_ok()
@@ -132,13 +132,13 @@ mod tests {
 
     #[test]
     fn the_task_follows_leadership_even_if_a_loss_is_never_observed() {
-        let (sender, leader) = watch::channel(leadership(1, Some(2)));
+        let (leadership_tx, leadership_rx) = watch::channel(leadership(1, Some(2)));
         let log = RefCell::default();
         let task = |epoch: Epoch| LoggingTask(epoch.round(), &log).run();
-        let mut supervisor = pin!(supervise(NODE, leader, || ready(true), task));
+        let mut supervisor = pin!(supervise(NODE, leadership_rx, || ready(true), task));
         let mut events_after = |changes: &[_]| {
             for change in changes {
-                sender.send_replace(*change);
+                leadership_tx.send_replace(*change);
             }
             assert_eq!(supervisor.as_mut().now_or_never(), None);
             log.take().join(", ")
@@ -156,15 +156,15 @@ mod tests {
         assert_eq!(events_after(&[leadership(7, Some(1))]), "poll 7");
 
         // The node stops right after it has won another election.
-        sender.send_replace(leadership(8, Some(1)));
-        drop(sender);
+        leadership_tx.send_replace(leadership(8, Some(1)));
+        drop(leadership_tx);
         assert_eq!(supervisor.now_or_never(), Some(()));
         assert_eq!(log.take(), ["cancel 7"]);
     }
 
     #[test]
     fn the_task_waits_for_the_state_and_runs_once_per_epoch() {
-        let (sender, leader) = watch::channel(leadership(1, Some(1)));
+        let (leadership_tx, leadership_rx) = watch::channel(leadership(1, Some(1)));
         let (is_ready, run_count) = (Cell::new(false), Cell::new(0));
         let caught_up = || {
             poll_fn(|_| match is_ready.get() {
@@ -176,7 +176,7 @@ mod tests {
             run_count.set(run_count.get() + 1);
             ready(())
         };
-        let mut supervisor = pin!(supervise(NODE, leader, caught_up, task));
+        let mut supervisor = pin!(supervise(NODE, leadership_rx, caught_up, task));
         let mut poll = || {
             assert_eq!(supervisor.as_mut().now_or_never(), None);
             run_count.get()
@@ -184,7 +184,7 @@ mod tests {
         assert_eq!(poll(), 0);
         is_ready.set(true);
         assert_eq!([poll(), poll()], [1, 1]);
-        sender.send_replace(leadership(2, Some(1)));
+        leadership_tx.send_replace(leadership(2, Some(1)));
         assert_eq!(poll(), 2);
     }
 }

@@ -71,15 +71,15 @@ impl LastSeen {
         now: Instant,
         round_trips: &BTreeMap<NodeId, Duration>,
     ) -> Vec<NodeId> {
-        let mut timed_out = Vec::new();
+        let mut timed_out_nodes = Vec::new();
         self.lock().retain(|node, seen_at| {
             // A lost probe blocks those behind it until it has been retransmitted.
             let retransmit_allowance = 2 * round_trips.get(node).copied().unwrap_or_default();
             let is_silent = now.duration_since(*seen_at) > FAILURE_TIMEOUT + retransmit_allowance;
-            timed_out.extend(is_silent.then_some(*node));
+            timed_out_nodes.extend(is_silent.then_some(*node));
             !is_silent
         });
-        timed_out
+        timed_out_nodes
     }
 
     /// Resets all timers after this process has stalled, which says nothing about its peers.
@@ -136,8 +136,8 @@ impl LivenessMonitor {
         let (transport_status, round_trips) = (endpoint.weak_status(), endpoint.weak_round_trips());
         let report_unreachable = endpoint.weak_report_unreachable(LIVENESS_GROUP);
         endpoint.spawn(async move {
-            let connected = || transport_status().0;
-            let connection_queries = (connected, round_trips);
+            let connected_nodes = || transport_status().0;
+            let connection_queries = (connected_nodes, round_trips);
             run(
                 peers,
                 &last_seen,
@@ -165,7 +165,7 @@ async fn run(
         mpsc::UnboundedReceiver<PeerEvent>,
         mpsc::UnboundedReceiver<GroupId>,
     ),
-    (connected, round_trips): (
+    (connected_nodes, round_trips): (
         impl Fn() -> Vec<NodeId>,
         impl Fn() -> BTreeMap<NodeId, Duration>,
     ),
@@ -180,7 +180,7 @@ async fn run(
     loop {
         tokio::select! {
             _ = ticks.tick() => {
-                for node in connected() {
+                for node in connected_nodes() {
                     peers.send(node, LivenessMessage::Alive);
                 }
                 peers.flush();
@@ -200,7 +200,7 @@ async fn run(
             Some(group) = interruptions.recv() => {
                 // Thousands of replicas may start together, so batch their notifications.
                 let more_groups = std::iter::from_fn(|| interruptions.try_recv().ok());
-                let nodes = connected();
+                let nodes = connected_nodes();
                 for group in std::iter::once(group).chain(more_groups) {
                     for node in &nodes {
                         peers.send(*node, LivenessMessage::Ended { group });
@@ -208,7 +208,7 @@ async fn run(
                 }
                 peers.flush();
             }
-            Some(events) = events.recv() => match events {
+            Some(event) = events.recv() => match event {
                 PeerEvent::Lost((node, group)) => {
                     report_unreachable(node, group);
                     repeat_reports.push_back((Instant::now() + FAILURE_TIMEOUT, (node, group)));

@@ -196,20 +196,20 @@ pub async fn start_with<A: Runnable>(
 
 async fn start_dedicated<A: Runnable>(
     settings: Settings<A>,
-    service: impl assembly::MakeService<A>,
+    make_service: impl assembly::MakeService<A>,
 ) -> Result<RunningNode<A>, StartError> {
-    let (dedicated, plan, protocol) = DedicatedHost::open(settings).await?;
-    let host = &dedicated.host;
+    let (dedicated_host, plan, protocol_options) = DedicatedHost::open(settings).await?;
+    let host = &dedicated_host.host;
     let start_result = host
         .start_planned(
             plan,
-            protocol,
+            protocol_options,
             Arc::default(),
-            service,
+            make_service,
             Wiring::connect_group_zero,
         )
         .await;
-    dedicated.finish(start_result.is_ok()).await;
+    dedicated_host.finish(start_result.is_ok()).await;
     start_result
 }
 

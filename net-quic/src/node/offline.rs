@@ -108,9 +108,9 @@ impl OfflineDirectory {
         }
     }
 
-    fn archive_name(&self, number: usize) -> PathBuf {
+    fn archive_name(&self, archive_number: usize) -> PathBuf {
         let mut name = self.0.as_os_str().to_owned();
-        name.push(format!(".damaged-{number}"));
+        name.push(format!(".damaged-{archive_number}"));
         name.into()
     }
 
@@ -142,15 +142,15 @@ impl OfflineDirectory {
                 remove_result.map_err(io_error("delete", path))
             });
         }
-        let archive = self.archive_name(self.archives().len() + 1);
+        let archive_path = self.archive_name(self.archives().len() + 1);
         // The rename becomes durable when formatting syncs the common parent directory.
-        fs::rename(data_dir, &archive).map_err(|source| ReplaceError::Rename {
+        fs::rename(data_dir, &archive_path).map_err(|source| ReplaceError::Rename {
             dir: data_dir.clone(),
             source,
         })?;
         // A directory from an earlier release may be world-readable, and holds application data.
-        let chmod_result = fs::set_permissions(&archive, fs::Permissions::from_mode(0o700));
-        chmod_result.map_err(io_error("restrict access to", &archive))
+        let chmod_result = fs::set_permissions(&archive_path, fs::Permissions::from_mode(0o700));
+        chmod_result.map_err(io_error("restrict access to", &archive_path))
     }
 
     /// Records that the replicas of these groups replace earlier ones, and each group's other members.
@@ -189,7 +189,7 @@ impl OfflineDirectory {
     ) -> Result<Option<IntactDisk>, StartError> {
         let (owner, disk) = match wal::whose(&self.0) {
             Err(OpenError::NotFormatted { .. }) => return Ok(None),
-            identity => identity?,
+            owner_result => owner_result?,
         };
         let mut log = wal::inspect(&self.0)?;
         log.problem.take().map_or(Ok(()), Err)?;
@@ -217,8 +217,8 @@ impl OfflineDirectory {
             let directory = root.group_directory(group);
             let bootstrap_record = directory.read_bootstrap_record(group, false)?;
             let join_record = JoinRecord::read(&directory)?;
-            let limit = session_limit::read(&RealFileSystem, &directory.dir);
-            limit.map_err(map_io_error(
+            let limit_result = session_limit::read(&RealFileSystem, &directory.dir);
+            limit_result.map_err(map_io_error(
                 "read",
                 &session_limit::file_path(&directory.dir),
             ))?;
@@ -262,10 +262,10 @@ fn blank_contents(dir: &Path) -> io::Result<Option<Vec<PathBuf>>> {
         }
         if entry.file_type()?.is_dir() {
             // A damaged subdirectory must not prevent the rename.
-            let Ok(Some(nested)) = blank_contents(&entry.path()) else {
+            let Ok(Some(nested_contents)) = blank_contents(&entry.path()) else {
                 return Ok(None);
             };
-            contents.extend(nested);
+            contents.extend(nested_contents);
         } else if !BLANK_DIRECTORY_FILES
             .iter()
             .any(|name| entry.file_name() == *name)

@@ -48,7 +48,7 @@ const MARKER_BYTES_MAX: u64 = 1 << 20;
 const STORE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Stored {
+enum StoredRecord {
     Lineages {
         disk: DiskId,
         own: Lineage,
@@ -57,7 +57,7 @@ enum Stored {
 }
 
 codec! {
-    Stored version 1 {
+    StoredRecord version 1 {
         1 since 1 Control => Lineages { disk, own, peers },
     }
 }
@@ -69,13 +69,15 @@ codec! {
 /// The error that a start would return: [`DiskFailure::OldCopy`], or a file that cannot be read.
 pub fn check_not_old_copy(dir: &Path) -> Result<(), StartError> {
     check_marker(&RealFileSystem, dir)?;
-    LINEAGE_FILE.read::<Stored>(&RealFileSystem, dir).map(drop)
+    LINEAGE_FILE
+        .read::<StoredRecord>(&RealFileSystem, dir)
+        .map(drop)
 }
 
 /// Checks that the record of the starts, if any, is intact.
 pub(super) fn verify(directory: &DataDirectory) -> Result<(), StartError> {
     LINEAGE_FILE
-        .read::<Stored>(&*directory.files, &directory.dir)
+        .read::<StoredRecord>(&*directory.files, &directory.dir)
         .map(drop)
 }
 
@@ -125,7 +127,7 @@ pub(super) struct LineageStore {
     /// The last durable record of each group. Their sum is the node's position.
     durable_lsns: Mutex<BTreeMap<GroupId, Lsn>>,
     /// The file's content. Locked during each write, so that none outlasts the log.
-    stored: Mutex<Option<Stored>>,
+    stored: Mutex<Option<StoredRecord>>,
 }
 
 impl LineageStore {
@@ -162,10 +164,10 @@ impl LineageStore {
         let start = Start {
             boot: log.boot,
             nonce: random_u64()?,
-            position: log.groups().map(|(_, last)| last.0).sum(),
+            position: log.groups().map(|(_, last_lsn)| last_lsn.0).sum(),
         };
         let (mut own_lineage, peers) = match LINEAGE_FILE.read(files, dir)? {
-            Some(Stored::Lineages {
+            Some(StoredRecord::Lineages {
                 disk,
                 own: previous_lineage,
                 peers,
@@ -250,7 +252,7 @@ impl LineageStore {
 
     /// Writes what has changed, unless the directory may have another owner. Blocks on the disk.
     fn store(&self) -> io::Result<()> {
-        let mut stored = lock(&self.stored);
+        let mut stored_record = lock(&self.stored);
         let own_lineage = self
             .witness
             .own_lineage()
@@ -261,14 +263,14 @@ impl LineageStore {
         if let Some(evidence) = self.witness.evidence() {
             return self.write_marker(evidence);
         }
-        let current = Stored::Lineages {
+        let current_record = StoredRecord::Lineages {
             disk,
             own: own_lineage,
             peers: self.witness.peers(),
         };
-        if stored.as_ref() != Some(&current) {
-            LINEAGE_FILE.write(&self.directory, &current)?;
-            *stored = Some(current);
+        if stored_record.as_ref() != Some(&current_record) {
+            LINEAGE_FILE.write(&self.directory, &current_record)?;
+            *stored_record = Some(current_record);
         }
         Ok(())
     }
@@ -337,13 +339,17 @@ mod tests {
             position,
         };
         let mut own_lineage = Lineage::new(start(1, 11, 0)).followed_by(start(2, 12, 60));
-        let mut peer = Lineage::new(start(4, 13, 5));
-        (own_lineage.position, peer.position, peer.generation) = (90, 6, 1);
-        let (disk, peers) = (DiskId(7), vec![((NodeId(3), DiskId(8)), peer)]);
-        let stored = LINEAGE_FILE.read(&RealFileSystem, &dir).unwrap();
+        let mut peer_lineage = Lineage::new(start(4, 13, 5));
+        (
+            own_lineage.position,
+            peer_lineage.position,
+            peer_lineage.generation,
+        ) = (90, 6, 1);
+        let (disk, peers) = (DiskId(7), vec![((NodeId(3), DiskId(8)), peer_lineage)]);
+        let stored_record = LINEAGE_FILE.read(&RealFileSystem, &dir).unwrap();
         assert_eq!(
-            stored,
-            Some(Stored::Lineages {
+            stored_record,
+            Some(StoredRecord::Lineages {
                 disk,
                 own: own_lineage,
                 peers

@@ -80,8 +80,8 @@ impl Participation {
             }
             Some(awaited_members) => Some(describe_wait(&awaited_members)),
             None => {
-                if let Some(uncertainty) = self.doubt() {
-                    return Some(uncertainty.to_string());
+                if let Some(doubt) = self.doubt() {
+                    return Some(doubt.to_string());
                 }
                 // With a leader the replica has a quorum, so the differing nodes are learners or
                 // non-members.

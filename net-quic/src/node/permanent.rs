@@ -26,12 +26,12 @@ fn is_permanent(name: &str) -> bool {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Stored {
+enum StoredRecord {
     Settings { values: Vec<(String, String)> },
 }
 
 codec! {
-    Stored version 1 {
+    StoredRecord version 1 {
         1 since 1 Control => Settings { values },
     }
 }
@@ -42,8 +42,8 @@ pub(crate) fn read(
     files: &dyn FileSystem,
     dir: &Path,
 ) -> Result<Option<SettingValues>, StartError> {
-    let stored = SETTINGS_FILE.read(files, dir)?;
-    Ok(stored.map(|Stored::Settings { values }| values.into_iter().collect()))
+    let stored_record = SETTINGS_FILE.read(files, dir)?;
+    Ok(stored_record.map(|StoredRecord::Settings { values }| values.into_iter().collect()))
 }
 
 /// Compares the cluster settings of a start with the stored ones, and returns those. Until the
@@ -53,9 +53,9 @@ pub(super) fn check(
     settings: &SettingValues,
     has_records: bool,
 ) -> Result<SettingValues, StartError> {
-    let stored = read(&*directory.files, &directory.dir)?.unwrap_or_default();
-    let stored_application = application::name_from_settings(&stored);
-    let mismatch = stored.iter().find_map(|(name, stored_value)| {
+    let stored_settings = read(&*directory.files, &directory.dir)?.unwrap_or_default();
+    let stored_application = application::name_from_settings(&stored_settings);
+    let mismatch = stored_settings.iter().find_map(|(name, stored_value)| {
         let configured_value = settings
             .get(name)
             .filter(|configured_value| *configured_value != stored_value)?;
@@ -75,7 +75,7 @@ pub(super) fn check(
     });
     match mismatch {
         Some(error) if has_records && !NodeBug::ChangedSetting.is_planted() => Err(error),
-        _ => Ok(stored),
+        _ => Ok(stored_settings),
     }
 }
 
@@ -99,7 +99,7 @@ pub(super) fn store(
         return Ok(());
     }
     let values = permanent_settings.into_iter().collect();
-    match SETTINGS_FILE.write(directory, &Stored::Settings { values }) {
+    match SETTINGS_FILE.write(directory, &StoredRecord::Settings { values }) {
         // An upgraded node must start in order to free space. Its next start tries again.
         Err(error) if is_disk_full(&error) && has_records => Ok(()),
         result => result.map_err(map_io_error(
@@ -117,7 +117,10 @@ mod tests {
     #[test]
     fn a_file_of_version_1_is_read() {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/node/testdata/version-1");
-        let stored = read(&RealFileSystem, &dir).unwrap().unwrap();
-        assert_eq!([&stored["alpha"], &stored["phase1"]], ["16", "majority"]);
+        let stored_settings = read(&RealFileSystem, &dir).unwrap().unwrap();
+        assert_eq!(
+            [&stored_settings["alpha"], &stored_settings["phase1"]],
+            ["16", "majority"]
+        );
     }
 }

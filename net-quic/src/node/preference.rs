@@ -78,16 +78,16 @@ impl PreferenceState {
             if !has_caught_up {
                 continue;
             }
-            let checks = self
+            let check_count = self
                 .caught_up_checks
                 .get(&peer.node)
                 .copied()
                 .unwrap_or_default();
-            let checks = checks.saturating_add(1);
-            caught_up_checks.insert(peer.node, checks);
+            let check_count = check_count.saturating_add(1);
+            caught_up_checks.insert(peer.node, check_count);
             // A hung node may stay connected for a while, so require activity. A healthy node on a
             // slow link is sometimes inactive, so that does not reset its count.
-            if checks >= checks_needed && peer.active != Some(false) {
+            if check_count >= checks_needed && peer.active != Some(false) {
                 stable_peers.push(peer.node);
             }
         }
@@ -95,18 +95,18 @@ impl PreferenceState {
         let preferred_peers = stable_peers.into_iter();
         let preferred_peers =
             preferred_peers.filter(|node| self.weight(*node) > self.weight(local_node));
-        let best = preferred_peers.max_by_key(|node| {
+        let best_peer = preferred_peers.max_by_key(|node| {
             let has_room = !self.full_disk_nodes.contains(node);
             // Break ties by the lowest node ID.
             (has_room, self.weight(*node), Reverse(*node))
         })?;
-        if self.full_disk_nodes.contains(&best) {
+        if self.full_disk_nodes.contains(&best_peer) {
             // All candidates have been tried, so start a new round.
             self.full_disk_nodes.clear();
         }
         self.transfer_count += 1;
         self.caught_up_checks.clear();
-        Some(best)
+        Some(best_peer)
     }
 
     /// Records that a transfer was skipped because the disk of `node` is full.
@@ -116,10 +116,10 @@ impl PreferenceState {
         self.full_disk_nodes.insert(node);
     }
 
-    /// Counts the checks that a follower skipped while it `waited` for a change. After a long wait,
+    /// Counts the checks that a follower skipped during `wait_time`, waiting for a change. After a long wait,
     /// the next check is due immediately.
-    fn count_follower_checks(&mut self, waited: Duration) {
-        let checks = waited.div_duration_f32(CHECK_INTERVAL) as u32;
+    fn count_follower_checks(&mut self, wait_time: Duration) {
+        let checks = wait_time.div_duration_f32(CHECK_INTERVAL) as u32;
         (0..checks.clamp(1, STABLE_CHECKS_MAX)).for_each(|_| self.on_follower_check());
     }
 
@@ -170,16 +170,16 @@ impl Preferences {
         endpoint: &Endpoint,
         (local_node, mut watch): (NodeId, Watch),
         handle: Handle,
-        group: watch::Receiver<Option<Arc<Group>>>,
+        membership: watch::Receiver<Option<Arc<Group>>>,
         transfers: Option<Arc<SnapshotTransfers>>,
     ) {
         let round_trips = endpoint.weak_round_trips();
         let mut liveness_watch = watch.clone();
         let check_loop = async move {
-            let mut checks = interval(CHECK_INTERVAL);
-            checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            let mut check_ticker = interval(CHECK_INTERVAL);
+            check_ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
-                checks.tick().await;
+                check_ticker.tick().await;
                 let is_task_running = self.with(|state| {
                     state.is_task_running = !state.weights.is_empty();
                     state.is_task_running
@@ -189,20 +189,23 @@ impl Preferences {
                 }
                 let status = watch.status();
                 let Some(view) = status.log.filter(|view| view.role == LogRole::Leader) else {
-                    let waited = self.wait_for_change(&mut watch).await;
-                    self.with(|state| state.count_follower_checks(waited));
+                    let wait_time = self.wait_for_change(&mut watch).await;
+                    self.with(|state| state.count_follower_checks(wait_time));
                     continue;
                 };
                 if status.disk_full {
                     // `FullDiskMonitor` handles this case.
                     continue;
                 }
-                let group = group.borrow().clone();
-                let is_voter =
-                    |peer: &&PeerView| group.as_ref().is_none_or(|group| group.is_voter(peer.node));
-                let connected = round_trips();
+                let membership = membership.borrow().clone();
+                let is_voter = |peer: &&PeerView| {
+                    membership
+                        .as_ref()
+                        .is_none_or(|membership| membership.is_voter(peer.node))
+                };
+                let round_trips_by_peer = round_trips();
                 let voters = view.peers.iter().filter(is_voter);
-                let voters = voters.filter(|peer| connected.contains_key(&peer.node));
+                let voters = voters.filter(|peer| round_trips_by_peer.contains_key(&peer.node));
                 let to = self.with(|state| state.on_leader_check(local_node, view.last, voters));
                 let Some(to) = to else {
                     if self.with(|state| state.has_highest_weight(local_node)) {
@@ -259,10 +262,16 @@ impl<A: Runnable> RunningNode<A> {
         });
         if !is_task_running {
             let preferences = self.preferences.clone();
-            let (handle, group) = (self.handle().clone(), self.running.group());
+            let (handle, membership) = (self.handle().clone(), self.running.group());
             let node_and_watch = (self.id(), self.running.watch());
             let transfers = self.transfers.clone();
-            preferences.spawn_check_task(&self.endpoint, node_and_watch, handle, group, transfers);
+            preferences.spawn_check_task(
+                &self.endpoint,
+                node_and_watch,
+                handle,
+                membership,
+                transfers,
+            );
         }
     }
 }
@@ -293,9 +302,9 @@ mod tests {
     /// Returns the number of checks until the transfer to node 3, which lags by `lag` entries.
     fn checks_until_transfer(preference: &mut PreferenceState, lag: u64) -> Option<u32> {
         (1..=2 * STABLE_CHECKS_MAX).find(|check| {
-            let last = u64::from(*check) * 100;
-            let peers = [peer(2, last), peer(3, last.saturating_sub(lag))];
-            preference.on_leader_check(LOCAL_NODE, Index(last), &peers) == Some(NodeId(3))
+            let last_index = u64::from(*check) * 100;
+            let peers = [peer(2, last_index), peer(3, last_index.saturating_sub(lag))];
+            preference.on_leader_check(LOCAL_NODE, Index(last_index), &peers) == Some(NodeId(3))
         })
     }
 
@@ -382,9 +391,9 @@ mod tests {
         };
         let peers = [peer(2, 100), peer(3, 100)];
         let attempts = (0..=4 * STABLE_CHECKS).filter_map(|_| {
-            let to = preference.on_leader_check(LOCAL_NODE, Index(100), &peers)?;
-            preference.record_full_disk(to);
-            Some(to)
+            let successor = preference.on_leader_check(LOCAL_NODE, Index(100), &peers)?;
+            preference.record_full_disk(successor);
+            Some(successor)
         });
         assert_eq!(attempts.collect::<Vec<_>>(), [2, 3, 2, 3].map(NodeId));
     }
@@ -393,10 +402,10 @@ mod tests {
     fn a_brief_disconnect_restarts_the_wait() {
         let mut preference = preferring(3);
         for check in 1..=STABLE_CHECKS + 5 {
-            let last = u64::from(check) * 100;
-            let connected = (check != STABLE_CHECKS).then(|| peer(3, last));
+            let last_index = u64::from(check) * 100;
+            let connected_peer = (check != STABLE_CHECKS).then(|| peer(3, last_index));
             assert_eq!(
-                preference.on_leader_check(LOCAL_NODE, Index(last), &connected),
+                preference.on_leader_check(LOCAL_NODE, Index(last_index), &connected_peer),
                 None
             );
         }
@@ -407,10 +416,10 @@ mod tests {
     fn transfer_check(is_responsive: impl Fn(u32) -> bool) -> Option<u32> {
         let mut preference = preferring(3);
         (1..=5 * STABLE_CHECKS).find(|check| {
-            let mut preferred = peer(3, 100);
-            preferred.active = Some(is_responsive(*check));
+            let mut preferred_peer = peer(3, 100);
+            preferred_peer.active = Some(is_responsive(*check));
             preference
-                .on_leader_check(LOCAL_NODE, Index(100), &[preferred])
+                .on_leader_check(LOCAL_NODE, Index(100), &[preferred_peer])
                 .is_some()
         })
     }

@@ -48,10 +48,10 @@ impl RequiredPeers {
     pub(super) fn check(
         &self,
         node: NodeId,
-        connected: &[NodeId],
+        connected_nodes: &[NodeId],
         leader_and_members: Option<(NodeId, &Membership)>,
     ) -> Result<(), String> {
-        let is_reachable = |peer| peer == node || connected.contains(&peer);
+        let is_reachable = |peer| peer == node || connected_nodes.contains(&peer);
         for dependency in &self.dependencies {
             dependency.check(is_reachable)?;
         }
@@ -93,17 +93,18 @@ mod tests {
         };
         let members = Members::new((1..=5).map(NodeId)).unwrap();
         let raft = RequiredPeers::new::<raft::Raft>(&Default::default(), &members, NodeId(1));
-        let flexible = multipaxos::Options {
+        let flexible_options = multipaxos::Options {
             phase1: Some(4),
             phase2: Some(2),
             ..Default::default()
         };
-        let flexible = RequiredPeers::new::<multipaxos::MultiPaxos>(&flexible, &members, NodeId(1));
+        let flexible_peers =
+            RequiredPeers::new::<multipaxos::MultiPaxos>(&flexible_options, &members, NodeId(1));
         // Node 1 leads, and node 6 is a learner.
         for (required_peers, node, connected, is_ready) in [
             (&raft, 1, &[2, 3][..], true),
             (&raft, 1, &[2, 6], false),
-            (&flexible, 1, &[2], true),
+            (&flexible_peers, 1, &[2], true),
             (&raft, 2, &[1], true),
             (&raft, 2, &[3, 4], true),
             (&raft, 2, &[3], false),

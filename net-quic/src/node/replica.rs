@@ -53,12 +53,18 @@ pub async fn start_replica<A: LogProtocol, S: StateMachine + Send + 'static>(
     limits: Limits,
     machine: S,
 ) -> Result<ReplicaNode<A>, StartError> {
-    let (dedicated, plan, protocol) = DedicatedHost::open(settings).await?;
-    let host = &dedicated.host;
+    let (dedicated_host, plan, protocol_options) = DedicatedHost::open(settings).await?;
+    let host = &dedicated_host.host;
     let start_result = host
-        .start_machine(plan, protocol, limits, machine, Wiring::connect_group_zero)
+        .start_machine(
+            plan,
+            protocol_options,
+            limits,
+            machine,
+            Wiring::connect_group_zero,
+        )
         .await;
-    dedicated.finish(start_result.is_ok()).await;
+    dedicated_host.finish(start_result.is_ok()).await;
     start_result
         .inspect(|node| super::leaderless::spawn_warning_task(node.status_source.watch.led()))
 }

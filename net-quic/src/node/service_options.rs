@@ -31,29 +31,32 @@ pub(super) fn requested_limits<A: Runnable>(
     limits(options).filter(|requested| Some(*requested) != limits(&A::Options::default()))
 }
 
-pub(super) fn warn_if_unused(requested: Option<ServiceLimits>, used_limits: Option<ServiceLimits>) {
-    if let Some(requested) = requested.filter(|_| requested != used_limits) {
+pub(super) fn warn_if_unused(
+    requested_limits: Option<ServiceLimits>,
+    used_limits: Option<ServiceLimits>,
+) {
+    if let Some(requested_limits) = requested_limits.filter(|_| requested_limits != used_limits) {
         tracing::warn!(
             "some of the protocol's options configure only its built-in service, which this node \
-             does not run; configure the node's own service instead: {requested:?}"
+             does not run; configure the node's own service instead: {requested_limits:?}"
         );
     }
 }
 
-/// Completes the `limits` of a state machine with the `requested` ones.
-pub(super) fn log_limits(requested: Option<ServiceLimits>, mut limits: Limits) -> Limits {
-    let Some(ServiceLimits::Log(requested)) = requested else {
+/// Completes the `limits` of a state machine with `requested_limits`.
+pub(super) fn log_limits(requested_limits: Option<ServiceLimits>, mut limits: Limits) -> Limits {
+    let Some(ServiceLimits::Log(requested_limits)) = requested_limits else {
         return limits;
     };
-    limits.reads_anywhere |= requested.reads_anywhere;
+    limits.reads_anywhere |= requested_limits.reads_anywhere;
     if limits.unrest.every == 0 {
-        limits.unrest = requested.unrest;
+        limits.unrest = requested_limits.unrest;
     }
-    match (requested.snapshot_bytes, limits.snapshot_bytes) {
+    match (requested_limits.snapshot_bytes, limits.snapshot_bytes) {
         (0, _) => {}
-        (option, 0 | SNAPSHOT_BYTES) => limits.snapshot_bytes = option,
-        (option, limit) if option != limit => tracing::warn!(
-            "`snapshot_bytes` is {option} in the protocol's options and {limit} in the service's \
+        (option_bytes, 0 | SNAPSHOT_BYTES) => limits.snapshot_bytes = option_bytes,
+        (option_bytes, limit_bytes) if option_bytes != limit_bytes => tracing::warn!(
+            "`snapshot_bytes` is {option_bytes} in the protocol's options and {limit_bytes} in the service's \
              limits, which take precedence: set only one of them"
         ),
         _ => {}

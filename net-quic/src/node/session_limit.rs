@@ -63,7 +63,7 @@ pub(crate) fn read(files: &dyn FileSystem, dir: &Path) -> io::Result<Option<usiz
     let bytes = match files.read(&file_path(dir), FILE_BYTES_MAX) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) if error.kind() == ErrorKind::FileTooLarge => Vec::new(),
-        read => read?,
+        read_result => read_result?,
     };
     let damage_message = "it is damaged. It holds the group's session limit twice, such as `100000 100000`, and is the \
      same on every node: copy it from another one";
@@ -133,13 +133,13 @@ pub(super) async fn create_service<S: StateMachine + 'static>(
     if limit_query.is_none() {
         limit.accept_messages();
     }
-    let pending = PendingLimit {
+    let pending_limit = PendingLimit {
         limits,
         limit: Arc::new(limit),
         query: limit_query,
         save_directory,
     };
-    Ok((replica, watch, pending))
+    Ok((replica, watch, pending_limit))
 }
 
 /// Returns the group's original limit, and warns if `configured_max` differs.
@@ -220,18 +220,18 @@ impl Announcer {
         let settings = Arc::clone(endpoint.cluster_settings());
         endpoint.spawn(async move {
             let announce = || settings.add(group, "sessions_max", limit.max().to_string());
-            let applied = watch.wait_until_applied(Index(1));
-            tokio::pin!(applied);
+            let first_apply = watch.wait_until_applied(Index(1));
+            tokio::pin!(first_apply);
             if !limit.is_known() {
                 // A blank replica announces the limit that it proceeds with. If that differs from
                 // the group's, the replica stays blank and can be restarted with another.
                 tokio::select! {
                     () = limit.wait_until_open() => announce(),
-                    applied = &mut applied => return applied.map_or((), |_| announce()),
+                    progress = &mut first_apply => return progress.map_or((), |_| announce()),
                 }
             }
             // A snapshot that is restored first replaces the limit with the group's.
-            if applied.await.is_some() {
+            if first_apply.await.is_some() {
                 announce();
             }
         });
@@ -282,8 +282,8 @@ mod tests {
     #[test]
     fn a_damaged_limit_is_rejected() {
         assert_eq!(parse(format_limit(100_000).as_bytes()), Some(100_000));
-        for damaged in ["", "2", "100000 100001\n", "100000 10", "x x\n"] {
-            assert_eq!(parse(damaged.as_bytes()), None, "{damaged}");
+        for damaged_text in ["", "2", "100000 100001\n", "100000 10", "x x\n"] {
+            assert_eq!(parse(damaged_text.as_bytes()), None, "{damaged_text}");
         }
     }
 }

@@ -22,15 +22,15 @@ use std::{collections::BTreeMap, sync::Arc};
 /// The groups that have unreleased records in the log.
 fn logged_groups(log: &Inspection) -> impl Iterator<Item = GroupId> {
     let mut last_lsns = BTreeMap::<GroupId, Lsn>::new();
-    let mut released = BTreeMap::<GroupId, Lsn>::new();
+    let mut released_lsns = BTreeMap::<GroupId, Lsn>::new();
     for segment in &log.segments {
         let records = segment.records.iter();
         last_lsns.extend(records.map(|(group, range)| (*group, range.last)));
-        released.extend(&segment.released);
+        released_lsns.extend(&segment.released);
     }
-    let is_retained = move |(group, last): &(GroupId, Lsn)| {
-        let released_before = released.get(group);
-        released_before.is_none_or(|released_before| last >= released_before)
+    let is_retained = move |(group, last_lsn): &(GroupId, Lsn)| {
+        let released_before = released_lsns.get(group);
+        released_before.is_none_or(|released_before| last_lsn >= released_before)
     };
     last_lsns
         .into_iter()
@@ -131,13 +131,18 @@ pub fn stored_members<A: Runnable>(
     let history = recover_history::<A>(log, group, initial_members, options).ok()??;
     let last_appended_membership = history.runs.iter().flat_map(Run::memberships).last();
     let snapshot_membership = || Some(history.snapshot.as_ref()?.newest().1.clone());
-    let Some(newest) = last_appended_membership
+    let Some(newest_membership) = last_appended_membership
         .map(|(_, members)| members)
         .or_else(snapshot_membership)
     else {
         return Some(initial_members.iter().collect());
     };
-    let members = [newest.voters, newest.outgoing, newest.learners].concat();
+    let members = [
+        newest_membership.voters,
+        newest_membership.outgoing,
+        newest_membership.learners,
+    ]
+    .concat();
     Some(members.iter().map(|member| member.node).collect())
 }
 

@@ -34,14 +34,14 @@ impl<A: LogProtocol> ReplicaNode<A> {
                 "`keep_time` needs an interval above zero, such as a second",
             ));
         }
-        let keeper = Timekeeper {
+        let timekeeper = Timekeeper {
             node: self.id(),
             handle: self.handle().clone(),
             client: ClientId(u128::from(random_u64()?) << 64 | u128::from(random_u64()?)),
             is_session_open: false,
             sequence: 0,
         };
-        tokio::spawn(keeper.run(self.leaderships(), period, encode_tick));
+        tokio::spawn(timekeeper.run(self.leaderships(), period, encode_tick));
         Ok(())
     }
 }
@@ -68,8 +68,8 @@ impl Timekeeper {
         loop {
             tokio::select! {
                 biased;
-                changed = leaderships.next() => {
-                    let Some(leadership) = changed else { return };
+                next_leadership = leaderships.next() => {
+                    let Some(leadership) = next_leadership else { return };
                     let is_leader = leadership.leader == Some(self.node);
                     leader_since = is_leader.then(|| (leadership.epoch, Instant::now()));
                 }
@@ -77,8 +77,8 @@ impl Timekeeper {
                     // Open the session before reading the clock, because a lease granted meanwhile
                     // counts from this tick.
                     self.open_session().await;
-                    let led = since.elapsed().as_millis() as u64;
-                    self.propose_tick(encode_tick(Tick { epoch, led })).await;
+                    let led_ms = since.elapsed().as_millis() as u64;
+                    self.propose_tick(encode_tick(Tick { epoch, led: led_ms })).await;
                 }
             }
         }

@@ -34,8 +34,8 @@ impl<A: Runnable> RunningNode<A> {
     /// Sets [`Options::calls_open`](consensus_core::runtime::Options::calls_open), the maximum
     /// number of requests in flight. Further requests are rejected as busy, but those already in
     /// flight continue.
-    pub fn set_calls_open(&self, calls: usize) {
-        self.running.set_calls_open(calls);
+    pub fn set_calls_open(&self, open_calls_max: usize) {
+        self.running.set_calls_open(open_calls_max);
     }
     /// Delays requests by up to `delay`, so that those of several clients share messages and syncs.
     /// The default is zero. See

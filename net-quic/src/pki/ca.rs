@@ -106,17 +106,17 @@ impl ClusterCa {
     /// too early. Also if a `revoked.pem` next to the certificate revokes it, or cannot be read.
     pub fn renew(
         &self,
-        certificate: &Path,
-        key: &Path,
+        certificate_file: &Path,
+        key_file: &Path,
         validity: Duration,
     ) -> Result<Name, NetError> {
-        let directory = certificate
+        let directory = certificate_file
             .parent()
             .filter(|dir| !dir.as_os_str().is_empty())
             .unwrap_or(Path::new("."));
         // Serialize concurrent renewals: the second must read the certificate that the first wrote.
         let _lock_guard = lock_directory(directory);
-        let old_chain = identity::read_certificates(certificate)?;
+        let old_chain = identity::read_certificates(certificate_file)?;
         let old_certificate = old_chain.first().ok_or(NameError::Unparsable)?;
         let name = Name::of(old_certificate)?;
         // Reject CA certificates too: the renewed one could not sign, and would overwrite someone's
@@ -130,14 +130,14 @@ impl ClusterCa {
                 ),
             });
         }
-        let key_pair = KeyPair::try_from(&identity::read_private_key(key)?);
+        let key_pair = KeyPair::try_from(&identity::read_private_key(key_file)?);
         let key_pair = key_pair.map_err(|_| NetError::Pem {
-            file: key.to_owned(),
+            file: key_file.to_owned(),
             what: "private key of a kind that this authority signs (PKCS#8)",
         })?;
         if is_revoked(old_certificate, &key_pair, &directory.join("revoked.pem"))? {
             return Err(NetError::UnusableCertificate {
-                file: Some(certificate.to_owned()),
+                file: Some(certificate_file.to_owned()),
                 problem:
                     "revoked.pem revokes a certificate of its key, and renewal keeps the key: \
                           issue a new key with `certs DIR --replace NAME`"
@@ -150,7 +150,7 @@ impl ClusterCa {
         // was last renewed.
         let directory_mtime = fs::metadata(directory).and_then(|directory| directory.modified());
         let validity_starts = [
-            (certificate, valid_since),
+            (certificate_file, valid_since),
             (Path::new("ca.pem"), not_before_of(&self.certificate)?),
             (directory, directory_mtime.unwrap_or(valid_since)),
         ];
@@ -169,17 +169,18 @@ impl ClusterCa {
         let not_before = valid_since.min(now - CLOCK_SKEW_ALLOWANCE);
         let new_certificate = self.sign(name.role, &key_pair, (not_before, now + validity))?;
         // Preserve the file's other blocks, which may include the only copy of the key.
-        let (other_pem_blocks, has_key) = pem_file::blocks_except_first_certificate(certificate)?;
-        let mode = match fs::metadata(certificate) {
+        let (other_pem_blocks, has_key) =
+            pem_file::blocks_except_first_certificate(certificate_file)?;
+        let mode = match fs::metadata(certificate_file) {
             // Keep the mode: it may deliberately let other users read the certificate, who have the
             // key in a separate file.
             Ok(metadata) if has_key => metadata.permissions().mode() & 0o777,
             _ if has_key => 0o600,
             _ => 0o644,
         };
-        archive_replaced(old_certificate, &certificate.with_extension("old.pem"))?;
+        archive_replaced(old_certificate, &certificate_file.with_extension("old.pem"))?;
         let text = identity::encode_pem("CERTIFICATE", &new_certificate) + &other_pem_blocks;
-        identity::write_atomically(certificate, &text, mode)?;
+        identity::write_atomically(certificate_file, &text, mode)?;
         Ok(Name::of(&new_certificate)?)
     }
 
@@ -204,8 +205,8 @@ impl ClusterCa {
             let name = SanType::DnsName(dns_name(self.cluster, node).try_into()?);
             params.subject_alt_names.push(name);
         }
-        let authority = ca_params(self.cluster, &self.key);
-        let issuer = Issuer::from_params(&authority, &self.key);
+        let issuer_params = ca_params(self.cluster, &self.key);
+        let issuer = Issuer::from_params(&issuer_params, &self.key);
         Ok(params.signed_by(key, &issuer)?.into())
     }
 
@@ -233,7 +234,7 @@ impl ClusterCa {
         earlier_crls: &[CertificateRevocationListDer<'_>],
     ) -> Result<CertificateRevocationListDer<'static>, NetError> {
         let now = platform::wall_clock();
-        let epoch = rcgen::date_time_ymd(1970, 1, 1);
+        let unix_epoch = rcgen::date_time_ymd(1970, 1, 1);
         let since_epoch =
             |instant: SystemTime| instant.duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut revoked_at_by_serial = BTreeMap::new();
@@ -259,7 +260,7 @@ impl ClusterCa {
             let (_, parsed) =
                 X509Certificate::from_der(certificate).map_err(|_| NameError::Unparsable)?;
             let serial_entry = revoked_at_by_serial.entry(parsed.raw_serial().to_vec());
-            serial_entry.or_insert(epoch + since_epoch(now));
+            serial_entry.or_insert(unix_epoch + since_epoch(now));
         }
         let revoked_certs = revoked_at_by_serial.into_iter();
         let revoked_certs = revoked_certs.map(|(serial, revocation_time)| RevokedCertParams {
@@ -269,15 +270,15 @@ impl ClusterCa {
             invalidity_date: None,
         });
         let params = CertificateRevocationListParams {
-            this_update: epoch + since_epoch(now - CLOCK_SKEW_ALLOWANCE),
-            next_update: epoch + since_epoch(now + VALIDITY),
+            this_update: unix_epoch + since_epoch(now - CLOCK_SKEW_ALLOWANCE),
+            next_update: unix_epoch + since_epoch(now + VALIDITY),
             crl_number: random_serial()?,
             issuing_distribution_point: None,
             revoked_certs: revoked_certs.collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let authority = ca_params(self.cluster, &self.key);
-        let crl = params.signed_by(&Issuer::from_params(&authority, &self.key))?;
+        let issuer_params = ca_params(self.cluster, &self.key);
+        let crl = params.signed_by(&Issuer::from_params(&issuer_params, &self.key))?;
         Ok(crl.into())
     }
 
@@ -285,13 +286,13 @@ impl ClusterCa {
     /// issuer names only.
     #[must_use]
     pub fn has_issued(&self, certificate: &CertificateDer<'_>) -> bool {
-        let (ca_certificate, other) = (&self.certificate, certificate);
+        let (ca_certificate, issued_certificate) = (&self.certificate, certificate);
         match (
             X509Certificate::from_der(ca_certificate),
-            X509Certificate::from_der(other),
+            X509Certificate::from_der(issued_certificate),
         ) {
-            (Ok((_, ca_certificate)), Ok((_, other))) => {
-                ca_certificate.subject().as_raw() == other.issuer().as_raw()
+            (Ok((_, ca_certificate)), Ok((_, issued_certificate))) => {
+                ca_certificate.subject().as_raw() == issued_certificate.issuer().as_raw()
             }
             _ => false,
         }
@@ -350,24 +351,24 @@ impl ClusterCa {
     /// stays in use.
     pub fn replace(directory: &Path) -> Result<Self, NetError> {
         let _lock_guard = lock_directory(directory);
-        let file = directory.join("ca.pem");
-        let mut trusted = identity::read_certificates(&file)?;
+        let ca_file = directory.join("ca.pem");
+        let mut trusted_cas = identity::read_certificates(&ca_file)?;
         // Fail if the key exists but is unreadable: it may belong to the new CA, which nodes
         // already trust.
-        if trusted.len() > 1 && pem_file::entry_exists(&directory.join("ca.key")) {
+        if trusted_cas.len() > 1 && pem_file::entry_exists(&directory.join("ca.key")) {
             let current_ca = Self::load(directory)?;
-            if trusted.last() == Some(&current_ca.certificate) {
+            if trusted_cas.last() == Some(&current_ca.certificate) {
                 return Ok(current_ca);
             }
         }
-        let old_certificate = trusted.first().ok_or(NameError::Unparsable)?;
+        let old_certificate = trusted_cas.first().ok_or(NameError::Unparsable)?;
         let new_ca = Self::generate(Name::of(old_certificate)?.cluster)?;
-        trusted.push(new_ca.certificate.clone());
-        let blocks = trusted
+        trusted_cas.push(new_ca.certificate.clone());
+        let blocks = trusted_cas
             .iter()
             .map(|certificate| identity::encode_pem("CERTIFICATE", certificate));
         // Write the key last, so that the old CA stays usable if this is interrupted.
-        identity::write_atomically(&file, &blocks.collect::<String>(), 0o644)?;
+        identity::write_atomically(&ca_file, &blocks.collect::<String>(), 0o644)?;
         new_ca.save_key(directory)?;
         Ok(new_ca)
     }
@@ -377,21 +378,21 @@ impl ClusterCa {
     /// # Errors
     /// If a file cannot be read or has unexpected content, or the key is accessible to other users.
     pub fn load(directory: &Path) -> Result<Self, NetError> {
-        let (file, key_file) = (directory.join("ca.pem"), directory.join("ca.key"));
+        let (ca_file, key_file) = (directory.join("ca.pem"), directory.join("ca.key"));
         let key = identity::read_private_key(&key_file)?;
         let key = KeyPair::try_from(&key).map_err(|_| NetError::Pem {
             file: key_file.clone(),
             what: "private key of the authority (PKCS#8)",
         })?;
         // During a rotation the file also holds the old CA, so select the certificate by its key.
-        let certificates = identity::read_certificates(&file)?.into_iter();
-        let mut matching = certificates.filter(|candidate| {
+        let certificates = identity::read_certificates(&ca_file)?.into_iter();
+        let mut matching_certificates = certificates.filter(|candidate| {
             X509Certificate::from_der(candidate).is_ok_and(|(_, candidate)| {
                 candidate.public_key().raw == key.subject_public_key_info()
             })
         });
-        let certificate = matching.next().ok_or(NetError::OtherKey {
-            file,
+        let certificate = matching_certificates.next().ok_or(NetError::OtherKey {
+            file: ca_file,
             key: key_file,
         })?;
         let cluster = Name::of(&certificate)?.cluster;
@@ -467,8 +468,8 @@ fn archive_replaced(
     let is_valid = |certificate: &&CertificateDer<'_>| {
         Name::of(certificate).is_ok_and(|name| name.not_after > expiry_cutoff)
     };
-    let valid = certificates.iter().filter(is_valid);
-    let text: String = valid
+    let unexpired_certificates = certificates.iter().filter(is_valid);
+    let text: String = unexpired_certificates
         .map(|certificate| identity::encode_pem("CERTIFICATE", certificate))
         .collect();
     match text.is_empty() && !exists {
@@ -527,8 +528,8 @@ fn random_serial() -> Result<SerialNumber, NetError> {
 }
 
 fn set_validity(params: &mut CertificateParams, not_before: SystemTime, not_after: SystemTime) {
-    let epoch = rcgen::date_time_ymd(1970, 1, 1);
+    let unix_epoch = rcgen::date_time_ymd(1970, 1, 1);
     let since_epoch = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    params.not_before = epoch + since_epoch(not_before);
-    params.not_after = epoch + since_epoch(not_after);
+    params.not_before = unix_epoch + since_epoch(not_before);
+    params.not_after = unix_epoch + since_epoch(not_after);
 }

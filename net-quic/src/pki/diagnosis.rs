@@ -42,16 +42,16 @@ pub(super) fn explain_certificate_error(error: &Error) -> String {
             );
         }
         E::UnsupportedSignatureAlgorithmContext {
-            signature_algorithm_id: id,
+            signature_algorithm_id: algorithm_id,
             ..
         }
         | E::UnsupportedSignatureAlgorithmForPublicKeyContext {
-            signature_algorithm_id: id,
+            signature_algorithm_id: algorithm_id,
             ..
         } => {
             return format!(
                 "it or an intermediate CA {}",
-                explain_unsupported_signature(id)
+                explain_unsupported_signature(algorithm_id)
             );
         }
         E::Revoked => "it has been revoked: issue a new key and certificate",
@@ -93,13 +93,13 @@ pub(super) fn explain_crl_error(error: &CertRevocationListError) -> String {
     use CertRevocationListError as E;
     let text = match error {
         E::UnsupportedSignatureAlgorithmContext {
-            signature_algorithm_id: id,
+            signature_algorithm_id: algorithm_id,
             ..
         }
         | E::UnsupportedSignatureAlgorithmForPublicKeyContext {
-            signature_algorithm_id: id,
+            signature_algorithm_id: algorithm_id,
             ..
-        } => return format!("the list {}", explain_unsupported_signature(id)),
+        } => return format!("the list {}", explain_unsupported_signature(algorithm_id)),
         E::BadSignature => {
             "the list's signature does not verify with the key of the CA that it names: have that \
              CA sign it again, with SHA-256 or SHA-384"
@@ -120,9 +120,9 @@ pub(super) fn explain_crl_error(error: &CertRevocationListError) -> String {
     text.to_owned()
 }
 
-/// `id` is the content of an X.509 `AlgorithmIdentifier`, which starts with the algorithm's OID.
-fn explain_unsupported_signature(id: &[u8]) -> String {
-    let name = match Oid::from_der(id) {
+/// `algorithm_id` is the content of an X.509 `AlgorithmIdentifier`, which starts with the algorithm's OID.
+fn explain_unsupported_signature(algorithm_id: &[u8]) -> String {
+    let name = match Oid::from_der(algorithm_id) {
         Ok((_, oid)) => oid2sn(&oid, oid_registry()).map_or_else(|_| oid.to_string(), Into::into),
         Err(_) => "an unknown algorithm".to_owned(),
     };

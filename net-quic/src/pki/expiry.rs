@@ -20,28 +20,29 @@ const WARNING_THRESHOLDS: [Duration; 3] = [
 /// Returns the delay until the next warning (zero if it is due now) and that warning's threshold.
 /// `remaining` is the remaining lifetime, and `last_threshold` the threshold of the last warning.
 fn next_warning(
-    remaining: Duration,
+    remaining_validity: Duration,
     last_threshold: Option<Duration>,
 ) -> Option<(Duration, Duration)> {
     // If more time is left than at the last warning, the clock was ahead then: ignore that warning.
-    let last_threshold = last_threshold.filter(|last_threshold| remaining <= *last_threshold);
-    let mut upcoming = WARNING_THRESHOLDS.into_iter().filter(|threshold| {
+    let last_threshold =
+        last_threshold.filter(|last_threshold| remaining_validity <= *last_threshold);
+    let mut upcoming_thresholds = WARNING_THRESHOLDS.into_iter().filter(|threshold| {
         last_threshold.is_none_or(|last_threshold| *threshold < last_threshold)
     });
     // If several warnings are due, log only the most urgent.
     let due_threshold = WARNING_THRESHOLDS
         .into_iter()
         .rev()
-        .find(|threshold| remaining <= *threshold);
+        .find(|threshold| remaining_validity <= *threshold);
     match due_threshold {
         Some(due_threshold)
             if last_threshold.is_none_or(|last_threshold| due_threshold < last_threshold) =>
         {
             Some((Duration::ZERO, due_threshold))
         }
-        _ => upcoming
-            .find(|threshold| *threshold < remaining)
-            .map(|threshold| (remaining - threshold, threshold)),
+        _ => upcoming_thresholds
+            .find(|threshold| *threshold < remaining_validity)
+            .map(|threshold| (remaining_validity - threshold, threshold)),
     }
 }
 
@@ -54,22 +55,22 @@ pub(crate) async fn warn_before_expiry(
     let mut last_threshold = None;
     loop {
         let not_after = *expiry.borrow_and_update();
-        let remaining = not_after
+        let remaining_validity = not_after
             .duration_since(platform::wall_clock())
             .unwrap_or_default();
-        let warning = next_warning(remaining, last_threshold);
+        let warning = next_warning(remaining_validity, last_threshold);
         // The wall clock can jump, so read it again at least once a day.
-        let wait = warning.map_or(DAY, |(wait, _)| wait.min(DAY));
+        let delay = warning.map_or(DAY, |(delay, _)| delay.min(DAY));
         if let Some((Duration::ZERO, threshold)) = warning {
             last_threshold = Some(threshold);
             tracing::warn!(
-                seconds = remaining.as_secs(),
+                seconds = remaining_validity.as_secs(),
                 "the certificate of {owner} expires soon: issue another and reload it"
             );
             continue;
         }
         select! {
-            () = sleep_until(Instant::now() + wait) => {}
+            () = sleep_until(Instant::now() + delay) => {}
             changed = expiry.changed() => match changed {
                 Ok(()) => last_threshold = None,
                 Err(_) => return,
@@ -84,13 +85,13 @@ mod tests {
 
     /// The warning times, in days before expiry, for a certificate with `days` left.
     fn warning_days(days: u64) -> Vec<u64> {
-        let (mut remaining, mut last_threshold, mut warnings) =
+        let (mut remaining_validity, mut last_threshold, mut warnings) =
             (DAY * days as u32, None, Vec::new());
-        while let Some((wait, threshold)) = next_warning(remaining, last_threshold) {
-            remaining -= wait;
-            if wait.is_zero() {
+        while let Some((delay, threshold)) = next_warning(remaining_validity, last_threshold) {
+            remaining_validity -= delay;
+            if delay.is_zero() {
                 last_threshold = Some(threshold);
-                warnings.push(remaining.as_secs() / DAY.as_secs());
+                warnings.push(remaining_validity.as_secs() / DAY.as_secs());
             }
         }
         warnings

@@ -102,29 +102,31 @@ fn chain_expiry(chain: &[CertificateDer<'_>], trust: &[CertificateDer<'_>]) -> O
             .ok()
             .map(|(_, parsed)| parsed)
     }
-    let trusted: Vec<_> = trust.iter().filter_map(parse).collect();
+    let trusted_cas: Vec<_> = trust.iter().filter_map(parse).collect();
     let leaf = parse(chain.first()?)?;
-    let others: Vec<_> = chain.iter().skip(1).filter_map(parse).collect();
-    let mut remaining: Vec<_> = others.iter().collect();
-    let (mut earliest, mut issuer) = (not_after_of(&leaf), leaf.issuer().as_raw());
-    while !trusted
+    let intermediates: Vec<_> = chain.iter().skip(1).filter_map(parse).collect();
+    let mut unvisited_certificates: Vec<_> = intermediates.iter().collect();
+    let (mut earliest_expiry, mut issuer) = (not_after_of(&leaf), leaf.issuer().as_raw());
+    while !trusted_cas
         .iter()
         .any(|candidate| candidate.subject().as_raw() == issuer)
     {
         // Visit each certificate only once: a root is its own issuer and would loop forever.
         let is_issuer = |candidate: &&X509Certificate<'_>| candidate.subject().as_raw() == issuer;
-        let (issuers, others) = remaining.into_iter().partition::<Vec<_>, _>(is_issuer);
-        remaining = others;
+        let (issuers, non_issuers) = unvisited_certificates
+            .into_iter()
+            .partition::<Vec<_>, _>(is_issuer);
+        unvisited_certificates = non_issuers;
         let Some(issuer_certificate) = issuers
             .into_iter()
             .max_by_key(|candidate| not_after_of(candidate))
         else {
             break;
         };
-        earliest = earliest.min(not_after_of(issuer_certificate));
+        earliest_expiry = earliest_expiry.min(not_after_of(issuer_certificate));
         issuer = issuer_certificate.issuer().as_raw();
     }
-    Some(earliest)
+    Some(earliest_expiry)
 }
 
 /// Accepts exactly the format of [`identity_uri`], and no other spelling of the same identity.
@@ -349,17 +351,18 @@ impl Identity {
 /// Reads all certificates in a PEM file. Fails if there is none.
 pub(crate) fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, NetError> {
     let blocks = pem_file::read_matching_blocks(file, pem_file::CERTIFICATE_LABELS, "certificate")?;
-    let checked = blocks
-        .into_iter()
-        .map(|(line, der)| match X509Certificate::from_der(&der) {
-            Ok(([], _)) => Ok(der.into()),
-            _ => Err(pem_file::error_at_line(
-                file,
-                line,
-                "this is not a certificate",
-            )),
-        });
-    checked.collect()
+    let certificates =
+        blocks
+            .into_iter()
+            .map(|(line, der)| match X509Certificate::from_der(&der) {
+                Ok(([], _)) => Ok(der.into()),
+                _ => Err(pem_file::error_at_line(
+                    file,
+                    line,
+                    "this is not a certificate",
+                )),
+            });
+    certificates.collect()
 }
 
 /// Reads the private key in a PEM file, in any format that OpenSSL writes. The file must not be
@@ -383,7 +386,7 @@ pub(crate) fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, Ne
     };
     let keys = blocks
         .into_iter()
-        .filter(|b| b.label.ends_with("PRIVATE KEY"));
+        .filter(|block| block.label.ends_with("PRIVATE KEY"));
     let keys: Vec<_> = keys.collect();
     let reject = |line, problem| Err(pem_file::error_at_line(file, line, problem));
     match &keys[..] {
@@ -514,20 +517,35 @@ mod tests {
     /// The operator has to renew an expiring intermediate CA too.
     #[test]
     fn identity_expires_with_the_earliest_certificate_that_peers_verify() {
-        let [root, other] = ["root", "other"].map(|name| certificate(name, name, 2099));
+        let [root, other_root] = ["root", "other"].map(|name| certificate(name, name, 2099));
         let leaf = certificate("client", "between", 2060);
         // A renewal may leave the old certificate in the file.
-        let [old, renewed] = [2020, 2050].map(|year| certificate("between", "root", year));
+        let [old_intermediate, renewed_intermediate] =
+            [2020, 2050].map(|year| certificate("between", "root", year));
         let expiry_of = |candidate| Name::of(candidate).unwrap().not_after;
-        let chain = vec![leaf.clone(), old, renewed.clone(), root.clone()];
-        let expiry_when_trusting = |trusted: &CertificateDer<'static>| {
+        let chain = vec![
+            leaf.clone(),
+            old_intermediate,
+            renewed_intermediate.clone(),
+            root.clone(),
+        ];
+        let expiry_when_trusting = |trusted_ca: &CertificateDer<'static>| {
             let key = PrivatePkcs8KeyDer::from(Vec::new()).into();
-            let identity = Identity::new(chain.clone(), key, vec![trusted.clone()]);
+            let identity = Identity::new(chain.clone(), key, vec![trusted_ca.clone()]);
             identity.unwrap().name().not_after
         };
-        assert_eq!(expiry_when_trusting(&root), expiry_of(&renewed));
-        assert_eq!(expiry_when_trusting(&other), expiry_of(&renewed));
+        assert_eq!(
+            expiry_when_trusting(&root),
+            expiry_of(&renewed_intermediate)
+        );
+        assert_eq!(
+            expiry_when_trusting(&other_root),
+            expiry_of(&renewed_intermediate)
+        );
         // Verifiers ignore the rest of the chain once they reach a trusted CA.
-        assert_eq!(expiry_when_trusting(&renewed), expiry_of(&leaf));
+        assert_eq!(
+            expiry_when_trusting(&renewed_intermediate),
+            expiry_of(&leaf)
+        );
     }
 }

@@ -6,12 +6,17 @@ use std::{fs::Metadata, os::unix::fs::MetadataExt as _};
 const ROOT_UID: u32 = 0;
 
 /// Whether only the key's owner and this process are meant to read the key.
-pub(super) fn is_private(key: &Metadata) -> bool {
+pub(super) fn is_private(key_metadata: &Metadata) -> bool {
     let is_own_group = || {
         let mut groups = getgroups().into_iter().flatten().chain([getegid()]);
-        groups.any(|group| group.as_raw() == key.gid())
+        groups.any(|group| group.as_raw() == key_metadata.gid())
     };
-    is_acceptable_mode(key.mode(), key.uid(), geteuid().as_raw(), is_own_group)
+    is_acceptable_mode(
+        key_metadata.mode(),
+        key_metadata.uid(),
+        geteuid().as_raw(),
+        is_own_group,
+    )
 }
 
 /// A key is normally accessible to its owner alone. The exception is a key that root shares with a
@@ -19,17 +24,17 @@ pub(super) fn is_private(key: &Metadata) -> bool {
 /// change the mode of such a file.
 fn is_acceptable_mode(
     mode: u32,
-    owner: u32,
-    user: u32,
+    owner_uid: u32,
+    process_uid: u32,
     is_own_group: impl FnOnce() -> bool,
 ) -> bool {
     if mode & 0o077 == 0 {
         return true;
     }
-    if owner != ROOT_UID || mode & 0o037 != 0 {
+    if owner_uid != ROOT_UID || mode & 0o037 != 0 {
         return false;
     }
-    match user {
+    match process_uid {
         // Root needs no group permission, so accept only what a read-only mount imposes.
         ROOT_UID => mode & 0o200 == 0 && is_own_group(),
         // The file's group may be foreign: for a file with an ACL, the group bits show the ACL's

@@ -56,14 +56,14 @@ pub(crate) fn read_matching_blocks(
         Content::Der(der) => return Ok(vec![(1, der)]),
         Content::Blocks(blocks) => blocks,
     };
-    let mut matching = Vec::new();
+    let mut matching_blocks = Vec::new();
     for block in blocks {
         let label = &block.label[..];
         let is_known = [CERTIFICATE_LABELS, CRL_LABELS, IGNORED_LABELS]
             .iter()
-            .any(|l| l.contains(&label));
+            .any(|known_labels| known_labels.contains(&label));
         if labels.contains(&label) {
-            matching.push((block.line, block.der));
+            matching_blocks.push((block.line, block.der));
         } else if !is_known && !label.ends_with("PRIVATE KEY") {
             let problem = format!(
                 "a block of {label} cannot be read here, write it as {}",
@@ -72,14 +72,14 @@ pub(crate) fn read_matching_blocks(
             return Err(error_at_line(file, block.line, problem));
         }
     }
-    if matching.is_empty() {
+    if matching_blocks.is_empty() {
         let file = file.to_owned();
         return Err(NetError::Pem {
             file,
             what: description,
         });
     }
-    Ok(matching)
+    Ok(matching_blocks)
 }
 
 /// Returns the text of all blocks in `file` except its first certificate, and whether they include
@@ -93,10 +93,12 @@ pub(crate) fn blocks_except_first_certificate(file: &Path) -> Result<(String, bo
         Content::Blocks(blocks) => blocks,
     };
     let is_certificate = |block: &Block| CERTIFICATE_LABELS.contains(&&block.label[..]);
-    if let Some(first) = blocks.iter().position(is_certificate) {
-        blocks.remove(first);
+    if let Some(first_position) = blocks.iter().position(is_certificate) {
+        blocks.remove(first_position);
     }
-    let has_key = blocks.iter().any(|b| b.label.ends_with("PRIVATE KEY"));
+    let has_key = blocks
+        .iter()
+        .any(|block| block.label.ends_with("PRIVATE KEY"));
     let text = blocks.iter().map(|block| format!("{}\n", block.text));
     Ok((text.collect(), has_key))
 }
@@ -185,23 +187,23 @@ fn parse_blocks(text: &str) -> Result<Vec<Block>, (usize, String)> {
             .split_once(DASHES)
             .filter(|(label, _)| !label.contains('\n'))
             .ok_or_else(|| unterminated_error("something"))?;
-        let (body, after) = body
+        let (body, after_block) = body
             .split_once(END)
             .ok_or_else(|| unterminated_error(label))?;
         if body.contains(BEGIN) {
             return Err(unterminated_error(label));
         }
-        let after = after
+        let after_block = after_block
             .strip_prefix(label)
-            .and_then(|after| after.strip_prefix(DASHES))
+            .and_then(|after_block| after_block.strip_prefix(DASHES))
             .ok_or_else(|| (line, format!("a block of {label} has the end of another")))?;
         let decoded = decode(label, body).map_err(|reason| (line, reason))?;
         blocks.push(Block {
             line,
-            text: block[..block.len() - after.len()].to_owned(),
+            text: block[..block.len() - after_block.len()].to_owned(),
             ..decoded
         });
-        rest = after;
+        rest = after_block;
     }
     check_between_blocks(rest)
         .map_err(|(line_offset, reason)| (line_of(rest) + line_offset, reason))?;
@@ -211,20 +213,20 @@ fn parse_blocks(text: &str) -> Result<Vec<Block>, (usize, String)> {
 /// Checks the text between blocks, where comments are allowed but block fragments are not. An error
 /// holds the line offset within `text`.
 fn check_between_blocks(text: &str) -> Result<(), (usize, String)> {
-    for (number, line) in text.lines().enumerate() {
+    for (line_offset, line) in text.lines().enumerate() {
         let trimmed = line.trim();
         let is_marker =
             trimmed.contains("--") && (trimmed.contains("BEGIN") || trimmed.contains("END"));
         if is_marker {
             let description = "the beginning of a block is missing or misspelt";
             return Err((
-                number,
+                line_offset,
                 format!("{description}: it is `-----BEGIN CERTIFICATE-----`"),
             ));
         }
         let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
         if trimmed.len() >= 60 && trimmed.bytes().all(is_base64) {
-            return Err((number, "these lines belong to no block".to_owned()));
+            return Err((line_offset, "these lines belong to no block".to_owned()));
         }
     }
     Ok(())
@@ -235,9 +237,9 @@ fn decode(label: &str, body: &str) -> Result<Block, String> {
     let is_encrypted = body
         .lines()
         .filter(is_header)
-        .any(|l| l.contains("ENCRYPTED"));
-    let data = body.lines().filter(|line| !is_header(line));
-    let data: String = data
+        .any(|line| line.contains("ENCRYPTED"));
+    let base64_text = body.lines().filter(|line| !is_header(line));
+    let base64_text: String = base64_text
         .flat_map(str::chars)
         .filter(|c| !c.is_whitespace())
         .collect();
@@ -251,8 +253,8 @@ fn decode(label: &str, body: &str) -> Result<Block, String> {
     if block.is_encrypted {
         return Ok(block);
     }
-    let canonical = format!("{BEGIN}{label}{DASHES}\n{data}\n{END}{label}{DASHES}\n");
-    match pem::parse(canonical) {
+    let canonical_pem = format!("{BEGIN}{label}{DASHES}\n{base64_text}\n{END}{label}{DASHES}\n");
+    match pem::parse(canonical_pem) {
         Ok(parsed) if !parsed.contents().is_empty() => Ok(Block {
             der: parsed.into_contents(),
             ..block

@@ -34,17 +34,17 @@ impl RevokedCertificates {
     pub(crate) fn from_crls(
         crls: &[CertificateRevocationListDer<'static>],
     ) -> Result<Self, NetError> {
-        let mut revoked = BTreeSet::new();
+        let mut revoked_keys = BTreeSet::new();
         for crl in crls {
             let (_, crl) = CertificateRevocationList::from_der(crl).map_err(|error| {
                 NetError::Tls(format!("a list of revoked certificates: {error}"))
             })?;
             let revoked_entries = crl.iter_revoked_certificates();
-            revoked.extend(
+            revoked_keys.extend(
                 revoked_entries.map(|entry| certificate_key(entry.raw_serial(), crl.issuer())),
             );
         }
-        Ok(Self(revoked, crls.to_vec()))
+        Ok(Self(revoked_keys, crls.to_vec()))
     }
 
     /// Whether any of these certificates is revoked. Unparsable certificates count as not revoked.
@@ -63,15 +63,15 @@ impl RevokedCertificates {
 /// CA.
 type CertificateKey = (Vec<u8>, Vec<u8>);
 
-fn certificate_key(serial: &[u8], authority: &X509Name<'_>) -> CertificateKey {
+fn certificate_key(serial: &[u8], issuer: &X509Name<'_>) -> CertificateKey {
     // An encoder may add leading zeros.
-    let zeros = serial.iter().take_while(|byte| **byte == 0).count();
-    let serial_number = serial[zeros..].to_vec();
-    let authority = match serial_number.len() < RANDOM_SERIAL_BYTES_MIN {
-        true => authority.as_raw().to_vec(),
+    let leading_zeros = serial.iter().take_while(|byte| **byte == 0).count();
+    let serial_number = serial[leading_zeros..].to_vec();
+    let issuer = match serial_number.len() < RANDOM_SERIAL_BYTES_MIN {
+        true => issuer.as_raw().to_vec(),
         false => Vec::new(),
     };
-    (serial_number, authority)
+    (serial_number, issuer)
 }
 
 /// Reads all CRLs in a PEM file, for use by `identity`.
@@ -192,18 +192,21 @@ mod tests {
     /// rejected because the old CA had revoked its own third.
     #[test]
     fn a_sequential_serial_is_revoked_only_by_its_issuer() {
-        let [old, new] = ["old", "new"].map(authority);
+        let [old_ca, new_ca] = ["old", "new"].map(authority);
         let is_revoked = |crls: &[_], certificate| {
             let revoked = RevokedCertificates::from_crls(crls).unwrap();
             revoked.contains_any(&[certificate])
         };
-        let crls = [revoke(&old, &[3]), revoke(&new, &[4])];
-        assert!(is_revoked(&crls, issue(&old, &[3])));
-        assert!(is_revoked(&crls, issue(&new, &[4])));
-        assert!(!is_revoked(&crls, issue(&new, &[3])));
-        assert!(!is_revoked(&crls, issue(&old, &[4])));
+        let crls = [revoke(&old_ca, &[3]), revoke(&new_ca, &[4])];
+        assert!(is_revoked(&crls, issue(&old_ca, &[3])));
+        assert!(is_revoked(&crls, issue(&new_ca, &[4])));
+        assert!(!is_revoked(&crls, issue(&new_ca, &[3])));
+        assert!(!is_revoked(&crls, issue(&old_ca, &[4])));
 
         let serial = [7; 16];
-        assert!(is_revoked(&[revoke(&new, &serial)], issue(&old, &serial)));
+        assert!(is_revoked(
+            &[revoke(&new_ca, &serial)],
+            issue(&old_ca, &serial)
+        ));
     }
 }

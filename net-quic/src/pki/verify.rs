@@ -36,7 +36,7 @@ pub(crate) struct IdentityFiles<'a> {
 /// If no node would currently accept the identity.
 pub(crate) fn check_loaded(identity: &Identity, files: &IdentityFiles<'_>) -> Result<(), NetError> {
     let leaf = identity.chain().first().ok_or(NameError::Unparsable)?;
-    let unusable = |problem| NetError::UnusableCertificate {
+    let unusable_error = |problem| NetError::UnusableCertificate {
         file: Some(files.certificate.to_owned()),
         problem,
     };
@@ -58,12 +58,12 @@ pub(crate) fn check_loaded(identity: &Identity, files: &IdentityFiles<'_>) -> Re
                 key: files.key.to_owned(),
             });
         }
-        Err(error) => return Err(unusable(diagnosis::explain_certificate_error(&error))),
+        Err(error) => return Err(unusable_error(diagnosis::explain_certificate_error(&error))),
     }
     check_validity_period(leaf, files.certificate)?;
     match find_rejection(identity)? {
         None => Ok(()),
-        Some(Rejection::Other(problem)) => Err(unusable(problem)),
+        Some(Rejection::Other(problem)) => Err(unusable_error(problem)),
         Some(Rejection::UnknownIssuer) => Err(NetError::Unsigned {
             file: files.certificate.to_owned(),
             trust: files.trust.to_owned(),
@@ -84,16 +84,19 @@ pub(crate) fn check_identity(identity: &Identity) -> Result<(), NetError> {
     Err(NetError::UnusableCertificate { file, problem })
 }
 
-/// Verifies the identity that a reload puts in place of `current`.
+/// Verifies the identity that a reload puts in place of `current_identity`.
 ///
 /// # Errors
-/// If `new` has another certificate, and peers would reject that certificate.
-pub(crate) fn check_replacement(current: &Identity, new: &Identity) -> Result<(), NetError> {
+/// If `new_identity` has another certificate, and peers would reject that certificate.
+pub(crate) fn check_replacement(
+    current_identity: &Identity,
+    new_identity: &Identity,
+) -> Result<(), NetError> {
     // New CAs and revocation lists must apply even if the certificate in use has stopped working.
-    if new.chain() == current.chain() {
+    if new_identity.chain() == current_identity.chain() {
         return Ok(());
     }
-    match find_rejection(new)? {
+    match find_rejection(new_identity)? {
         // A program may give an identity the CAs of its peers only, without its own issuer.
         None | Some(Rejection::UnknownIssuer) => Ok(()),
         Some(Rejection::Other(problem)) => {
@@ -124,14 +127,16 @@ fn find_rejection(identity: &Identity) -> Result<Option<Rejection>, NetError> {
     if RevokedCertificates::from_crls(identity.revoked())?.contains_any(identity.chain()) {
         results.push(Err(CertificateError::Revoked.into()));
     }
-    let as_client = tls::client_verifier(identity)?.verify_client_cert(leaf, intermediates, now);
-    results.push(as_client.map(drop));
+    let client_result =
+        tls::client_verifier(identity)?.verify_client_cert(leaf, intermediates, now);
+    results.push(client_result.map(drop));
     if let Role::Node(node) = name.role {
         let server_name = ServerName::try_from(dns_name(name.cluster, node));
         let server_name = server_name.map_err(|error| NetError::Tls(error.to_string()))?;
         let verifier = tls::server_verifier(identity)?;
-        let as_server = verifier.verify_server_cert(leaf, intermediates, &server_name, &[], now);
-        results.push(as_server.map(drop));
+        let server_result =
+            verifier.verify_server_cert(leaf, intermediates, &server_name, &[], now);
+        results.push(server_result.map(drop));
         // The verifier checks the name only once it has found the issuer.
         let parsed = ParsedCertificate::try_from(leaf);
         results.push(parsed.and_then(|parsed| verify_server_name(&parsed, &server_name)));

@@ -66,10 +66,14 @@ impl IdentityWatcher {
 
     /// Records the result of a reload. Returns the error to log, unless it repeats the last one.
     pub fn record(&mut self, result: Result<(), NetError>) -> Option<NetError> {
-        let (previous, error) = (self.failure.take(), result.err()?);
+        let (previous_failure, error) = (self.failure.take(), result.err()?);
         let message = error.to_string();
-        let is_new = previous.as_ref().is_none_or(|old| old.message != message);
-        let delay = previous.map_or(RETRY_DELAY_MIN, |old| RETRY_DELAY_MAX.min(2 * old.delay));
+        let is_new = previous_failure
+            .as_ref()
+            .is_none_or(|failure| failure.message != message);
+        let delay = previous_failure.map_or(RETRY_DELAY_MIN, |failure| {
+            RETRY_DELAY_MAX.min(2 * failure.delay)
+        });
         self.failure = Some(Failure {
             message,
             retry_at: Instant::now() + delay,

@@ -110,19 +110,26 @@ impl<'a> RecoveryOptions<'a> {
         survivors: &[Survivor],
         temp_dir: &Path,
     ) -> Result<SeedData, RecoveryError> {
-        let best = Survivor::best(survivors).ok_or(RecoveryError::NoGroups)?;
+        let best_survivor = Survivor::best(survivors).ok_or(RecoveryError::NoGroups)?;
         let origin = |survivor: &Survivor| (survivor.cluster(), survivor.group());
-        if let Some(other) = survivors.iter().find(|other| origin(other) != origin(best)) {
-            let dirs = [best, other].map(|survivor| group_dir(survivor.dir(), survivor.group()));
+        if let Some(other) = survivors
+            .iter()
+            .find(|other| origin(other) != origin(best_survivor))
+        {
+            let dirs =
+                [best_survivor, other].map(|survivor| group_dir(survivor.dir(), survivor.group()));
             return Err(RecoveryError::DifferentClusters(dirs));
         }
         let Some(seed_from_state) = &mut self.seed_from_state else {
-            return best.seed_data();
+            return best_survivor.seed_data();
         };
-        let mut seed_data =
-            seed_from_state(best, None, temp_dir)?.map_or_else(|| best.seed_data(), Ok)?;
+        let mut seed_data = seed_from_state(best_survivor, None, temp_dir)?
+            .map_or_else(|| best_survivor.seed_data(), Ok)?;
         // A node whose log is full keeps applying, so the shortest log may have the newest state.
-        for other in survivors.iter().filter(|other| !std::ptr::eq(*other, best)) {
+        for other in survivors
+            .iter()
+            .filter(|other| !std::ptr::eq(*other, best_survivor))
+        {
             let last_index = Some(seed_data.history.last());
             seed_data = seed_from_state(other, last_index, temp_dir)?.unwrap_or(seed_data);
         }
@@ -209,9 +216,9 @@ fn write_cluster<A: Runnable>(
         group.history = std::mem::take(&mut group.history).founded_by(&members);
     }
     let cluster = ClusterDir::from_path(dir, addresses);
-    let is_new = cluster.create(|staging| {
+    let is_new = cluster.create(|staging_dir| {
         for node in nodes {
-            seed::seed_directory::<A>(cancelled, &staging.data(node), &groups)?;
+            seed::seed_directory::<A>(cancelled, &staging_dir.data(node), &groups)?;
         }
         Ok::<_, RecoveryError>(())
     })?;

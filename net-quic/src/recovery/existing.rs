@@ -58,9 +58,9 @@ pub fn bootstrap_with<A: LogProtocol, S: StateMachine + 'static>(
     if dir.exists() {
         return Err(RecoveryError::Exists(dir.to_owned()));
     }
-    let applied = state.applied();
-    if applied > Index::ZERO {
-        return Err(RecoveryError::HasLog(applied));
+    let applied_index = state.applied();
+    if applied_index > Index::ZERO {
+        return Err(RecoveryError::HasLog(applied_index));
     }
     let temp_dir = TempDirectory(atomic_rename::temporary_path(dir));
     let backup = write_snapshot::<A, S>(state, &temp_dir.0)?;
@@ -129,8 +129,8 @@ fn write_snapshot<A: LogProtocol, S: StateMachine + 'static>(
         previous: Epoch::ZERO,
         kind: EntryKind::Noop,
     });
-    let (committed, mut out) = (Event::Committed(first_entry), Outbox::default());
-    Service::<A>::event(&mut service, Time::ZERO, committed, &mut out);
+    let (commit_event, mut out) = (Event::Committed(first_entry), Outbox::default());
+    Service::<A>::event(&mut service, Time::ZERO, commit_event, &mut out);
     let manifest = Manifest {
         id: SnapshotId(1),
         index: FIRST_INDEX,

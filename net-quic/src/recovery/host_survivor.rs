@@ -127,10 +127,10 @@ impl HostSurvivor {
     /// is intact.
     pub fn best(hosts: &[Self]) -> Result<Vec<Survivor>, RecoveryError> {
         let groups = Self::survivors_by_group(hosts)?;
-        let best = groups
+        let best_survivors = groups
             .iter()
             .filter_map(|survivors| Survivor::best(survivors));
-        Ok(best.cloned().collect())
+        Ok(best_survivors.cloned().collect())
     }
 
     /// The survivors of each group, at least one. Fails like [`best`](Self::best).
@@ -146,14 +146,14 @@ impl HostSurvivor {
         if replicas.is_empty() {
             return Err(RecoveryError::NoGroups);
         }
-        let check = |(group, mut survivors): (_, Vec<_>)| {
+        let require_survivors = |(group, mut survivors): (_, Vec<_>)| {
             Survivor::share_session_limit(&mut survivors);
             match survivors.is_empty() {
                 true => Err(RecoveryError::GroupLost(group)),
                 false => Ok(survivors),
             }
         };
-        replicas.into_iter().map(check).collect()
+        replicas.into_iter().map(require_survivors).collect()
     }
 
     /// The data directory.

@@ -65,8 +65,8 @@ impl SeedData {
         let (None, Some(snapshot)) = (&self.application, &self.snapshot) else {
             return Ok(self.application.clone());
         };
-        let head = snapshot.chunks()?.next().transpose()?;
-        Ok(head.and_then(application_of_snapshot))
+        let first_chunk = snapshot.chunks()?.next().transpose()?;
+        Ok(first_chunk.and_then(application_of_snapshot))
     }
 }
 
@@ -104,10 +104,10 @@ pub(super) fn seed_directory<A: Runnable>(
         let mut batch = Append::new(group, opened_wal.durable(group).next());
         let mut push = |encode: &dyn Fn(&mut Vec<u8>)| {
             if batch.bytes.len() >= BATCH_BYTES {
-                let next = Append::new(group, batch.last().next());
+                let next_batch = Append::new(group, batch.last().next());
                 opened_wal
                     .wal
-                    .append(into_forced(std::mem::replace(&mut batch, next)));
+                    .append(into_forced(std::mem::replace(&mut batch, next_batch)));
             }
             batch.push(encode);
         };
@@ -140,8 +140,8 @@ pub(super) fn seed_directory<A: Runnable>(
     // Dropping the WAL writes and syncs pending appends.
     drop(opened_wal);
     let status = progress.0.lock().unwrap_or_else(PoisonError::into_inner);
-    let is_durable = |(group, last): &(GroupId, Lsn)| {
-        status.durable_lsns.get(group).unwrap_or(&Lsn::ZERO) >= last
+    let is_durable = |(group, last_lsn): &(GroupId, Lsn)| {
+        status.durable_lsns.get(group).unwrap_or(&Lsn::ZERO) >= last_lsn
     };
     match &status.failure {
         None if last_lsns.iter().all(is_durable) => Ok(()),
@@ -203,8 +203,8 @@ struct WalStatus {
 impl Completion for WalProgress {
     fn durable(&self, group: GroupId, lsn: Lsn) {
         let mut status = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let durable = status.durable_lsns.entry(group).or_default();
-        *durable = lsn.max(*durable);
+        let durable_lsn = status.durable_lsns.entry(group).or_default();
+        *durable_lsn = lsn.max(*durable_lsn);
     }
 
     fn failed(&self, failure: DiskFailure) {

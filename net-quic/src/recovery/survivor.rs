@@ -121,7 +121,7 @@ impl Survivor {
                 expected,
             });
         }
-        let invalid_records = |reason: String| RecoveryError::Records {
+        let records_error = |reason: String| RecoveryError::Records {
             dir: dir.clone(),
             reason,
         };
@@ -129,17 +129,16 @@ impl Survivor {
         records.retain(|record| record.lsn > bootstrap_record.removed);
         let decode = |record: Recovered| Ok((record.lsn, A::Record::decode(record.bytes)?));
         let records: Result<Vec<_>, DecodeError> = records.into_iter().map(decode).collect();
-        let records = records.map_err(|error| invalid_records(error.to_string()))?;
+        let records = records.map_err(|error| records_error(error.to_string()))?;
         // The initial members affect only the old group's membership, which is not carried over.
         let initial_members = match bootstrap_record.founders {
             Founders::Nodes(nodes) => Members::new(nodes),
             Founders::Unknown | Founders::InLog => Members::new([node]),
         };
-        let initial_members =
-            initial_members.map_err(|error| invalid_records(error.to_string()))?;
+        let initial_members = initial_members.map_err(|error| records_error(error.to_string()))?;
         let config = A::config(&A::Options::default(), &initial_members, node);
-        let replica = A::recover(config.map_err(invalid_records)?, Boot::OFFLINE, records);
-        let replica = replica.map_err(|error| invalid_records(error.to_string()))?;
+        let replica = A::recover(config.map_err(records_error)?, Boot::OFFLINE, records);
+        let replica = replica.map_err(|error| records_error(error.to_string()))?;
         let history = replica.history().ok_or(RecoveryError::NoLog(A::NAME))?;
         let manifest = history.snapshot.as_ref();
         let snapshot = manifest.map(|m| Backup::in_folder(&dir.join(SNAPSHOTS_DIR), m));
@@ -206,10 +205,10 @@ impl Survivor {
     /// entries under an old epoch.
     #[must_use]
     pub fn best(survivors: &[Self]) -> Option<&Self> {
-        let committed_max = survivors.iter().map(Self::committed).max();
+        let commit_index_max = survivors.iter().map(Self::committed).max();
         survivors
             .iter()
-            .filter(|survivor| Some(survivor.last()) >= committed_max)
+            .filter(|survivor| Some(survivor.last()) >= commit_index_max)
             .max_by_key(|survivor| (survivor.history.accepted, survivor.last()))
     }
 
@@ -325,7 +324,7 @@ mod tests {
         log::{Commands, Place},
     };
 
-    fn survivor(node: u16, entry_count: u64, accepted_term: u64, committed: u64) -> Survivor {
+    fn survivor(node: u16, entry_count: u64, accepted_term: u64, commit_index: u64) -> Survivor {
         let mut commands = Commands::default();
         (0..entry_count).for_each(|_| commands.push(b"x"));
         let position = Place {
@@ -335,7 +334,7 @@ mod tests {
         let mut history = History::default();
         assert!(history.follow_with(&commands.place(position)));
         history.accepted = Epoch::of_term(accepted_term);
-        history.committed = Index(committed);
+        history.committed = Index(commit_index);
         Survivor {
             dir: PathBuf::new(),
             cluster: ClusterId(7),
@@ -366,21 +365,25 @@ mod tests {
     /// One flipped bit in a tiny file must not make all survivors' data unrecoverable.
     #[test]
     fn a_damaged_session_limit_stops_only_a_recovery_that_needs_it() {
-        let damaged = || Survivor {
+        let damaged_survivor = || Survivor {
             sessions_max: Err("it is damaged".to_owned()),
             ..survivor(1, 100, 1, 100)
         };
-        let error = damaged().seed_data().map(|_| ()).unwrap_err().to_string();
+        let error = damaged_survivor()
+            .seed_data()
+            .map(|_| ())
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("sessions") && error.ends_with("it is damaged"));
         let with_limit = Survivor {
             sessions_max: Ok(Some(7)),
             ..survivor(2, 90, 1, 80)
         };
-        let other = Survivor {
+        let of_other_cluster = Survivor {
             cluster: ClusterId(8),
-            ..damaged()
+            ..damaged_survivor()
         };
-        let mut survivors = [damaged(), with_limit, other];
+        let mut survivors = [damaged_survivor(), with_limit, of_other_cluster];
         Survivor::share_session_limit(&mut survivors);
         assert_eq!(survivors[0].seed_data().unwrap().sessions_max, Some(7));
         assert!(survivors[2].seed_data().is_err(), "of another cluster");
@@ -391,13 +394,13 @@ mod tests {
         let best_node = |survivors: [Survivor; 2]| Survivor::best(&survivors).map(Survivor::node);
         // One log was learned under an old epoch; the other is shorter but accepted under a newer
         // one.
-        let learned = || survivor(1, 100, 1, 100);
+        let learned_log = || survivor(1, 100, 1, 100);
         assert_eq!(
-            best_node([learned(), survivor(2, 90, 2, 80)]),
+            best_node([learned_log(), survivor(2, 90, 2, 80)]),
             Some(NodeId(1))
         );
         assert_eq!(
-            best_node([learned(), survivor(2, 101, 2, 80)]),
+            best_node([learned_log(), survivor(2, 101, 2, 80)]),
             Some(NodeId(2))
         );
         assert_eq!(

@@ -45,11 +45,11 @@ pub(super) fn seed_data<A: LogProtocol, S: StateMachine + 'static>(
     let history = &mut seed_data.history;
     if survivor.is_damaged() && state.applied() > survivor.committed() {
         // The records after the damage may have overwritten any uncommitted entry.
-        let end = survivor.committed().next();
+        let first_uncommitted = survivor.committed().next();
         let committed_runs = history
             .runs
             .iter()
-            .filter_map(|run| run.cut(run.first()..end));
+            .filter_map(|run| run.cut(run.first()..first_uncommitted));
         history.runs = committed_runs.collect();
     }
     let is_state_ahead = state.applied() > history.last() && !NodeBug::IgnoredState.is_planted();
@@ -101,10 +101,10 @@ fn check_owner(survivor: &Survivor, state: &impl StateMachine) -> Result<(), Rec
     // A replica that has replaced another on the same host has an identity of its own.
     let bootstrap_record = read_bootstrap_record(&group_dir(survivor.dir(), survivor.group()))?;
     let disk = replica_identity(disk, bootstrap_record.removed);
-    let expected = disk_state::format_owner(survivor.group(), survivor.node(), disk);
+    let expected_owner = disk_state::format_owner(survivor.group(), survivor.node(), disk);
     match state.on_disk().and_then(|state| state.owner) {
-        Some(owner) if owner != expected => {
-            let reason = format!("it belongs to {owner}, and this is {expected}");
+        Some(owner) if owner != expected_owner => {
+            let reason = format!("it belongs to {owner}, and this is {expected_owner}");
             Err(wrong_state_error(survivor, reason))
         }
         _ => Ok(()),
@@ -117,7 +117,7 @@ fn rebuild_sessions<A: LogProtocol, S: StateMachine + 'static>(
     state: S,
     seed_data: &SeedData,
 ) -> Result<LogService<S>, RecoveryError> {
-    let (applied, mut limits) = (state.applied(), Limits::default());
+    let (applied_index, mut limits) = (state.applied(), Limits::default());
     limits.sessions_max = seed_data.sessions_max.unwrap_or(limits.sessions_max);
     let mut service = LogService::new(survivor.node(), state, limits);
     let mut out = Outbox::<A>::default();
@@ -126,7 +126,8 @@ fn rebuild_sessions<A: LogProtocol, S: StateMachine + 'static>(
         let chunks: Vec<_> = snapshot.chunks()?.take(2).collect::<Result<_, _>>()?;
         if let Err(reason) = service.restore_sessions(chunks.into_iter(), &mut out) {
             if survivor.needs_state() {
-                let reason = format!("{reason}; the state has applied entries up to {applied}");
+                let reason =
+                    format!("{reason}; the state has applied entries up to {applied_index}");
                 return Err(wrong_state_error(survivor, reason));
             }
             // The snapshot precedes the first command, and has supplied the session limit. The
@@ -136,12 +137,12 @@ fn rebuild_sessions<A: LogProtocol, S: StateMachine + 'static>(
         }
     }
     for run in &seed_data.history.runs {
-        if let Some(run) = run.cut(run.first()..applied.next()) {
+        if let Some(run) = run.cut(run.first()..applied_index.next()) {
             service.event(Time::ZERO, Event::Committed(run), &mut out);
         }
     }
     // A node applies entries that a quorum has stored, even before its own disk has them.
-    if applied > service.applied() {
+    if applied_index > service.applied() {
         service.skip_to_state();
     }
     Ok(service)

@@ -116,7 +116,7 @@ impl TestCluster {
             (leadership.leader == Some(id)).then_some(leadership.epoch)
         });
         tokio::select! {
-            stopped = replica.wait() => Ok(stopped?),
+            exit_result = replica.wait() => Ok(exit_result?),
             () = node.terminated() => Ok(replica.shutdown().await?),
         }
     }

@@ -51,9 +51,9 @@ fn bytes_below(path: &Path) -> u64 {
 }
 
 impl World {
-    /// Puts the data directory `dir` of `machine` on a volume of `capacity` bytes, which its node
+    /// Puts the data directory `dir` of `machine` on a volume of `capacity_bytes` bytes, which its node
     /// can fill. Call it again to resize the volume.
-    pub fn set_volume(&self, machine: NodeId, dir: &Path, capacity: u64) {
+    pub fn set_volume(&self, machine: NodeId, dir: &Path, capacity_bytes: u64) {
         self.with_slot(machine, |slot| {
             let volume = &mut lock(&slot.machine.disk).volume;
             let previous_volume = volume.take().filter(|volume| volume.dir == dir);
@@ -62,7 +62,7 @@ impl World {
             let dir = dir.to_owned();
             *volume = Some(Volume {
                 dir,
-                capacity,
+                capacity: capacity_bytes,
                 used_bytes,
             });
         });
@@ -104,7 +104,7 @@ impl FileChange {
 
 struct Journal {
     durable_content: Vec<u8>,
-    unsynced: Vec<FileChange>,
+    unsynced_changes: Vec<FileChange>,
     /// A failed sync has dropped changes, so the real file may differ from `durable_content` for good.
     has_lost_changes: bool,
 }
@@ -174,31 +174,31 @@ impl Disk {
     fn inode(&mut self, path: &Path) -> io::Result<Option<Arc<Inode>>> {
         let file = match File::options().read(true).write(true).open(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            opened => opened?,
+            open_result => open_result?,
         };
-        let tracked = self.inodes.entry(file.metadata()?.ino()).or_default();
-        Ok(Some(tracked.upgrade().unwrap_or_else(|| {
+        let weak_inode = self.inodes.entry(file.metadata()?.ino()).or_default();
+        Ok(Some(weak_inode.upgrade().unwrap_or_else(|| {
             let journal = Mutex::default();
             let inode = Arc::new(Inode { file, journal });
-            *tracked = Arc::downgrade(&inode);
+            *weak_inode = Arc::downgrade(&inode);
             inode
         })))
     }
 
     fn available_bytes(&self) -> Option<u64> {
         let volume = self.volume.as_ref();
-        let unused = volume.map(|volume| volume.capacity.saturating_sub(volume.used_bytes));
-        unused.into_iter().chain(self.free_bytes).min()
+        let unused_bytes = volume.map(|volume| volume.capacity.saturating_sub(volume.used_bytes));
+        unused_bytes.into_iter().chain(self.free_bytes).min()
     }
 
     /// Accounts for a file whose length changes.
     fn account_resize(&mut self, old_length: u64, new_length: u64) -> io::Result<()> {
         // A full volume is not an injected fault, so a node must not exit because of it.
-        let exceeds = |volume: &Volume| {
+        let exceeds_capacity = |volume: &Volume| {
             new_length > old_length
                 && volume.used_bytes + (new_length - old_length) > volume.capacity
         };
-        if self.volume.as_ref().is_some_and(exceeds) {
+        if self.volume.as_ref().is_some_and(exceeds_capacity) {
             return Err(ErrorKind::StorageFull.into());
         }
         if let Some(free_bytes) = &mut self.free_bytes {
@@ -225,7 +225,7 @@ impl Disk {
             Some(journal) => journal,
             None => journal.insert(Journal {
                 durable_content: inode.content()?,
-                unsynced: Vec::new(),
+                unsynced_changes: Vec::new(),
                 has_lost_changes: false,
             }),
         };
@@ -233,7 +233,7 @@ impl Disk {
             FileChange::Length(new_length) => inode.file.set_len(*new_length)?,
             FileChange::Write(offset, bytes) => inode.file.write_all_at(bytes, *offset)?,
         }
-        journal.unsynced.push(change);
+        journal.unsynced_changes.push(change);
         if !self
             .dirty_inodes
             .iter()
@@ -246,39 +246,39 @@ impl Disk {
 
     /// Reverts the files to a state that a power loss may leave, if the power has failed.
     pub(super) fn recover(&mut self, state: &State) -> io::Result<()> {
-        let Some(percent) = self.power_loss_survival_percent.take() else {
+        let Some(survival_percent) = self.power_loss_survival_percent.take() else {
             return Ok(());
         };
-        let survives = || state.random(1..=100) <= percent;
+        let survives = || state.random(1..=100) <= survival_percent;
         for inode in self.dirty_inodes.drain(..) {
             let Some(Journal {
                 durable_content: mut content,
-                unsynced,
+                unsynced_changes,
                 ..
             }) = lock(&inode.journal).take()
             else {
                 continue;
             };
-            let sectors = unsynced.into_iter().flat_map(split_into_sectors);
+            let sectors = unsynced_changes.into_iter().flat_map(split_into_sectors);
             sectors
                 .filter(|_| survives())
                 .for_each(|change| change.apply(&mut content));
             inode.file.set_len(content.len() as u64)?;
             inode.file.write_all_at(&content, 0)?;
         }
-        let mut names = BTreeMap::new();
+        let mut inodes_by_path = BTreeMap::new();
         for relinks in self.relinks.drain(..) {
             let is_retained = survives();
             for relink in relinks {
-                let target = names.entry(relink.path).or_insert(relink.before);
+                let target = inodes_by_path.entry(relink.path).or_insert(relink.before);
                 if is_retained {
                     *target = relink.after;
                 }
             }
         }
         // An operator may have moved or deleted a whole directory in the meantime.
-        names.retain(|path, _| path.parent().is_some_and(Path::exists));
-        for (path, inode) in names {
+        inodes_by_path.retain(|path, _| path.parent().is_some_and(Path::exists));
+        for (path, inode) in inodes_by_path {
             if path.exists() {
                 fs::remove_file(&path)?;
             }
@@ -352,7 +352,9 @@ impl SimulatedFiles {
         }
         match disk.trap.take() {
             None => {}
-            Some((trap, remaining @ 1..)) => disk.trap = Some((trap, remaining - 1)),
+            Some((trap, remaining_operations @ 1..)) => {
+                disk.trap = Some((trap, remaining_operations - 1))
+            }
             Some((trap, 0)) => {
                 context.log(format_args!(
                     "fault: {trap:?} at the file operation {operation:?}"
@@ -370,14 +372,14 @@ impl SimulatedFiles {
     /// Begins a read, unless a fault hits it.
     fn begin_read(&self) -> io::Result<()> {
         let mut disk = lock(&self.0.machine.disk);
-        let remaining = disk.reads_until_error.take();
-        if remaining == Some(0) {
+        let remaining_reads = disk.reads_until_error.take();
+        if remaining_reads == Some(0) {
             self.0.log("fault: a read fails");
             return Err(self
                 .0
                 .record_injected_error(io::Error::other("simulated read error")));
         }
-        disk.reads_until_error = remaining.map(|remaining| remaining - 1);
+        disk.reads_until_error = remaining_reads.map(|remaining_reads| remaining_reads - 1);
         Ok(())
     }
 
@@ -385,9 +387,9 @@ impl SimulatedFiles {
         let mut disk = self.disk()?;
         Ok(guard.map(|guard| {
             disk.locks_taken += 1;
-            let number = disk.locks_taken;
-            disk.locks.insert(number, guard);
-            Box::new(HeldLock(Arc::clone(&self.0), number)) as _
+            let lock_number = disk.locks_taken;
+            disk.locks.insert(lock_number, guard);
+            Box::new(HeldLock(Arc::clone(&self.0), lock_number)) as _
         }))
     }
 
@@ -456,21 +458,21 @@ impl FileSystem for SimulatedFiles {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut disk = self.begin_modification(Operation::Rename, 0)?;
-        let (moved, replaced) = (disk.inode(from)?, disk.inode(to)?);
+        let (moved_inode, replaced_inode) = (disk.inode(from)?, disk.inode(to)?);
         fs::rename(from, to)?;
-        if let Some(replaced) = &replaced {
-            disk.account_resize(replaced.length()?, 0)?;
+        if let Some(replaced_inode) = &replaced_inode {
+            disk.account_resize(replaced_inode.length()?, 0)?;
         }
         disk.relinks.push(vec![
             Relink {
                 path: from.to_owned(),
-                before: moved.clone(),
+                before: moved_inode.clone(),
                 after: None,
             },
             Relink {
                 path: to.to_owned(),
-                before: replaced,
-                after: moved,
+                before: replaced_inode,
+                after: moved_inode,
             },
         ]);
         Ok(())
@@ -482,16 +484,16 @@ impl FileSystem for SimulatedFiles {
 
     fn unlink(&self, file: &Path) -> io::Result<Option<Box<dyn LogFile>>> {
         let mut disk = self.begin_modification(Operation::Remove, 0)?;
-        let removed = disk.inode(file)?.ok_or(ErrorKind::NotFound)?;
+        let removed_inode = disk.inode(file)?.ok_or(ErrorKind::NotFound)?;
         fs::remove_file(file)?;
         disk.relinks.push(vec![Relink {
             path: file.to_owned(),
-            before: Some(Arc::clone(&removed)),
+            before: Some(Arc::clone(&removed_inode)),
             after: None,
         }]);
         Ok(Some(Box::new(SimulatedFile {
             files: Self(Arc::clone(&self.0)),
-            inode: removed,
+            inode: removed_inode,
             unlinked_from: Some(file.to_owned()),
         })))
     }
@@ -572,7 +574,7 @@ impl LogFile for SimulatedFile {
         let mut journal = lock(&self.inode.journal);
         let Some(Journal {
             durable_content,
-            unsynced,
+            unsynced_changes,
             has_lost_changes,
         }) = &mut *journal
         else {
@@ -583,16 +585,16 @@ impl LogFile for SimulatedFile {
             // later sync writes them (Rebello et al., "Can Applications Recover from fsync
             // Failures?", 2020).
             if self.files.0.is_alive() {
-                unsynced.retain(|change| matches!(change, FileChange::Length(_)));
+                unsynced_changes.retain(|change| matches!(change, FileChange::Length(_)));
                 *has_lost_changes = true;
             }
         })?;
-        unsynced
+        unsynced_changes
             .drain(..)
             .for_each(|change| change.apply(durable_content));
         if !*has_lost_changes {
             disk.dirty_inodes
-                .retain(|dirty| !Arc::ptr_eq(dirty, &self.inode));
+                .retain(|dirty_inode| !Arc::ptr_eq(dirty_inode, &self.inode));
         }
         Ok(())
     }

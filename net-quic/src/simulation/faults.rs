@@ -87,7 +87,7 @@ impl World {
                     }))
                     .await;
                     self.note(format_args!("fault ends: {fault}"));
-                    self.undo_faults(|other| other == id);
+                    self.undo_faults(|other_id| other_id == id);
                 }
                 wait(Duration::from_secs(1)).await;
             }
@@ -108,8 +108,8 @@ impl World {
     }
 
     fn pick<T: Copy>(&self, choices: &[T]) -> Option<T> {
-        let last = choices.len().checked_sub(1)?;
-        Some(choices[self.random(0..=last as u64) as usize])
+        let last_index = choices.len().checked_sub(1)?;
+        Some(choices[self.random(0..=last_index as u64) as usize])
     }
 
     /// Short durations are as likely as long ones.
@@ -171,7 +171,7 @@ impl World {
 
     fn resolve_target(&self, target: Target) -> Vec<NodeId> {
         let (mut machines, leader) = (self.machines(), self.leader());
-        let chosen = match target {
+        let chosen_machine = match target {
             Target::Node(machine) => Some(machine),
             Target::Leader | Target::Coordinator => leader.or_else(|| self.pick(&machines)),
             Target::Follower | Target::Participant => {
@@ -183,17 +183,17 @@ impl World {
                 return machines;
             }
         };
-        chosen.into_iter().collect()
+        chosen_machine.into_iter().collect()
     }
 
     fn undo_faults(&self, is_chosen: impl Fn(u64) -> bool) {
         let mut faults = self.0.faults.borrow_mut();
-        let chosen: Vec<_> = faults
+        let chosen_actions: Vec<_> = faults
             .undo_actions
             .extract_if(.., |(id, _)| is_chosen(*id))
             .collect();
         drop(faults);
-        chosen.into_iter().for_each(|(_, undo)| undo(self));
+        chosen_actions.into_iter().for_each(|(_, undo)| undo(self));
         lock(&self.0.state.network)
             .rules
             .retain(|(id, _)| !is_chosen(*id));
@@ -242,9 +242,9 @@ impl World {
             Fault::Dup(rate) => vec![FaultRule::Duplicate(rate)],
             Fault::Reorder(rate) => vec![FaultRule::Reorder(rate)],
             Fault::Delay { mean, jitter } => vec![FaultRule::Delay { mean, jitter }],
-            Fault::Cut(_, others) => {
-                let others = self.resolve_target(others);
-                cut(&|a, b| is_target(a) && others.contains(&b))
+            Fault::Cut(_, other_side) => {
+                let other_side = self.resolve_target(other_side);
+                cut(&|a, b| is_target(a) && other_side.contains(&b))
             }
             Fault::Isolate(_) => cut(&|a, b| is_target(a) && !is_target(b)),
             Fault::Star(_) => cut(&|a, b| !is_target(a) && !is_target(b)),
@@ -277,13 +277,13 @@ impl World {
                     }
                     _ => {}
                 }
-                slot.outages += 1;
-                Box::new(|slot| slot.outages -= 1)
+                slot.outage_count += 1;
+                Box::new(|slot| slot.outage_count -= 1)
             }
             Fault::Pause(_) => {
-                conditions.pauses += 1;
+                conditions.pause_count += 1;
                 conditions.is_suspended = self.0.state.one_in(2);
-                Box::new(|slot| lock(&slot.machine.conditions).pauses -= 1)
+                Box::new(|slot| lock(&slot.machine.conditions).pause_count -= 1)
             }
             Fault::Slow(_, factor) => {
                 let delay = TICK * factor;
@@ -296,12 +296,12 @@ impl World {
             }
             Fault::Skew { by, behind, .. } => {
                 conditions.skew = (by, behind);
-                slot.clock_faults += 1;
-                slot.running
+                slot.clock_fault_count += 1;
+                slot.running_process
                     .iter()
-                    .for_each(|running| running.context.note_wrong_clock());
+                    .for_each(|running_process| running_process.context.note_wrong_clock());
                 Box::new(|slot| {
-                    slot.clock_faults -= 1;
+                    slot.clock_fault_count -= 1;
                     lock(&slot.machine.conditions).skew = Default::default();
                 })
             }

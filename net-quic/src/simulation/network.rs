@@ -183,8 +183,9 @@ pub(crate) fn resolve(name: &str, port: u16) -> Option<io::Result<Vec<SocketAddr
     Context::current()?;
     let machine = name.strip_prefix("node-").and_then(|id| id.parse().ok());
     let addresses = machine.map(|id| vec![SocketAddr::new(ip_of(NodeId(id)), port)]);
-    let unknown = || io::Error::new(ErrorKind::NotFound, "simulated hosts are named node-N");
-    Some(addresses.ok_or_else(unknown))
+    let unknown_host_error =
+        || io::Error::new(ErrorKind::NotFound, "simulated hosts are named node-N");
+    Some(addresses.ok_or_else(unknown_host_error))
 }
 
 #[derive(Debug)]

@@ -31,7 +31,7 @@ use tokio::{
 
 /// Every run starts on 2100-01-01. The date is fixed so that logs repeat, and lies in the future
 /// so that the modification times of the real files are never ahead of the wall clock.
-const START_OF_RUN: Duration = Duration::from_secs(4_102_444_800);
+const RUN_START_SINCE_UNIX_EPOCH: Duration = Duration::from_secs(4_102_444_800);
 
 /// More task polls than this within one tick are a livelock.
 const POLLS_PER_TICK_MAX: u64 = 1_000_000;
@@ -52,7 +52,7 @@ pub(super) struct FaultConditions {
     /// The wall clock's error, and whether it is behind.
     pub(super) skew: (Duration, bool),
     /// The number of faults that pause the process.
-    pub(super) pauses: u32,
+    pub(super) pause_count: u32,
     /// Whether the pause is a suspension, during which the monotonic clock stops too.
     pub(super) is_suspended: bool,
     /// The total time spent suspended.
@@ -76,7 +76,7 @@ pub(super) struct Context {
     expected_errors: Mutex<BTreeSet<String>>,
     workers: Mutex<Vec<Arc<dyn Worker>>>,
     /// Task polls in the current tick.
-    polls: AtomicU64,
+    poll_count: AtomicU64,
     has_started_thread: AtomicBool,
 }
 
@@ -96,7 +96,7 @@ impl Context {
             is_alive: AtomicBool::new(true),
             expected_errors: Mutex::default(),
             workers: Mutex::default(),
-            polls: AtomicU64::new(0),
+            poll_count: AtomicU64::new(0),
             has_started_thread: AtomicBool::new(false),
         })
     }
@@ -155,10 +155,11 @@ impl Context {
         *registered_workers = workers;
     }
 
-    /// Usually up to `typical`, and sometimes much longer, which reorders concurrent work.
-    fn latency(&self, typical: Duration, extra: Duration) -> Duration {
+    /// Usually up to `typical_max`, and sometimes much longer, which reorders concurrent work.
+    fn latency(&self, typical_max: Duration, extra_delay: Duration) -> Duration {
         let outlier_factor = if self.state.one_in(32) { 10 } else { 1 };
-        self.state.random_delay(typical * outlier_factor + extra)
+        self.state
+            .random_delay(typical_max * outlier_factor + extra_delay)
     }
 }
 
@@ -168,7 +169,7 @@ impl Simulated for Context {
     }
 
     fn wall_clock(&self) -> SystemTime {
-        let true_time = SystemTime::UNIX_EPOCH + START_OF_RUN + self.state.elapsed();
+        let true_time = SystemTime::UNIX_EPOCH + RUN_START_SINCE_UNIX_EPOCH + self.state.elapsed();
         match lock(&self.machine.conditions).skew {
             (skew, true) => true_time - skew,
             (skew, false) => true_time + skew,
@@ -248,7 +249,7 @@ impl Process {
         let (context, machine) = (&self.context, self.context.machine.id);
         {
             let mut conditions = lock(&context.machine.conditions);
-            if conditions.pauses > 0 {
+            if conditions.pause_count > 0 {
                 match conditions.is_suspended {
                     true => conditions.suspended_time += TICK,
                     false => self.missed_time += TICK,
@@ -267,7 +268,7 @@ impl Process {
             match sampler {
                 Some(sampler) if sampler.completes_without_livelock(time::sleep(TICK)).await => {}
                 Some(_) => {
-                    context.polls.store(u64::MAX, Relaxed);
+                    context.poll_count.store(u64::MAX, Relaxed);
                     panic!("the tasks never wait");
                 }
                 None => time::sleep(TICK).await,
@@ -277,7 +278,7 @@ impl Process {
                 false => None,
             }
         };
-        context.polls.store(0, Relaxed);
+        context.poll_count.store(0, Relaxed);
         let run = AssertUnwindSafe(|| local_set.block_on(runtime, tick));
         let last_panic = || sampler.and_then(|_| take_panic());
         // An earlier panic is not that of this process.
@@ -289,7 +290,7 @@ impl Process {
             Ok(Ok(result)) if panic.is_none() => Ok(result),
             // The code after a crash point sees errors that no real disk returns.
             _ if !context.is_alive() => Ok(None),
-            _ if context.polls.load(Relaxed) > POLLS_PER_TICK_MAX => {
+            _ if context.poll_count.load(Relaxed) > POLLS_PER_TICK_MAX => {
                 Err(Failure::Livelock(machine))
             }
             _ => {
@@ -311,8 +312,8 @@ fn seed_runtime(builder: &mut Builder, context: &Arc<Context>, seed: u64) -> Loc
     builder.unhandled_panic(UnhandledPanic::ShutdownRuntime);
     let context = Arc::clone(context);
     builder.on_before_task_poll(move |_| {
-        let polls = context.polls.fetch_add(1, Relaxed);
-        assert!(polls < POLLS_PER_TICK_MAX, "the tasks never wait");
+        let poll_count = context.poll_count.fetch_add(1, Relaxed);
+        assert!(poll_count < POLLS_PER_TICK_MAX, "the tasks never wait");
     });
     let mut local_set = LocalSet::new();
     local_set.unhandled_panic(UnhandledPanic::ShutdownRuntime);
@@ -331,9 +332,9 @@ impl Drop for Process {
         let executor = self.executor.take();
         let drop_tasks = AssertUnwindSafe(|| {
             if let Some((local_set, runtime)) = executor {
-                let entered = runtime.enter();
+                let runtime_guard = runtime.enter();
                 drop(local_set);
-                drop(entered);
+                drop(runtime_guard);
             }
             // A worker refers to its process, so they would keep each other alive.
             drop(std::mem::take(&mut *lock(&context.workers)));

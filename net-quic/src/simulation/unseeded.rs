@@ -34,7 +34,7 @@ pub(super) fn take_panic() -> Option<String> {
         let previous_hook = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
             // Fails only while the thread exits.
-            let _ = LAST_PANIC.try_with(|last| last.set(Some(info.to_string())));
+            let _ = LAST_PANIC.try_with(|last_panic| last_panic.set(Some(info.to_string())));
             previous_hook(info);
         }));
     });
@@ -56,9 +56,9 @@ impl Sampler {
             return Ok(sampler);
         }
         let sampler = Arc::<Self>::default();
-        let weak = Arc::downgrade(&sampler);
+        let weak_sampler = Arc::downgrade(&sampler);
         thread::Builder::new().spawn(move || {
-            while let Some(sampler) = weak.upgrade() {
+            while let Some(sampler) = weak_sampler.upgrade() {
                 sampler.is_due.store(true, Relaxed);
                 sampler.waker.wake();
                 thread::sleep(SAMPLE_INTERVAL);
@@ -70,11 +70,11 @@ impl Sampler {
     /// Awaits `tick`, which waits for virtual time. Returns false if other tasks keep that time from
     /// passing.
     pub(super) async fn completes_without_livelock(&self, tick: impl Future<Output = ()>) -> bool {
-        let (mut tick, mut samples) = (pin!(tick), 0);
+        let (mut tick, mut sample_count) = (pin!(tick), 0);
         poll_fn(|context| {
             self.waker.register(context.waker());
-            samples += u32::from(self.is_due.swap(false, Relaxed));
-            match samples > SAMPLES_PER_TICK_MAX {
+            sample_count += u32::from(self.is_due.swap(false, Relaxed));
+            match sample_count > SAMPLES_PER_TICK_MAX {
                 true => Poll::Ready(false),
                 false => tick.as_mut().poll(context).map(|()| true),
             }

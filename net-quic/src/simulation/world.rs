@@ -46,13 +46,13 @@ type Program = Rc<dyn Fn(Node) -> MainTask>;
 pub(super) struct MachineSlot {
     pub(super) machine: Arc<Machine>,
     program: Option<Program>,
-    pub(super) running: Option<RunningProcess>,
+    pub(super) running_process: Option<RunningProcess>,
     /// Whether the test wants the program to run.
     is_enabled: bool,
     /// The number of faults that keep the machine down.
-    pub(super) outages: u32,
+    pub(super) outage_count: u32,
     /// The number of faults that make the clock wrong.
-    pub(super) clock_faults: u32,
+    pub(super) clock_fault_count: u32,
     restart_at: Duration,
 }
 
@@ -91,8 +91,8 @@ impl Node {
     /// Lets faults target the leader. `leader_epoch` returns the epoch in which this node leads, if any.
     pub fn report_leadership(&self, leader_epoch: impl Fn() -> Option<Epoch> + 'static) {
         self.world.with_slot(self.id, |slot| {
-            if let Some(running) = &mut slot.running {
-                running.leader_epoch = Some(Box::new(leader_epoch));
+            if let Some(running_process) = &mut slot.running_process {
+                running_process.leader_epoch = Some(Box::new(leader_epoch));
             }
         });
     }
@@ -207,15 +207,15 @@ impl World {
         let slots = self.0.slots.borrow();
         slots
             .get(&machine)
-            .is_some_and(|slot| slot.running.is_some())
+            .is_some_and(|slot| slot.running_process.is_some())
     }
 
     /// The machines whose program is not stopped.
     #[must_use]
     pub fn machines(&self) -> Vec<NodeId> {
         let slots = self.0.slots.borrow();
-        let enabled = slots.iter().filter(|(_, slot)| slot.is_enabled);
-        enabled.map(|(machine, _)| *machine).collect()
+        let enabled_slots = slots.iter().filter(|(_, slot)| slot.is_enabled);
+        enabled_slots.map(|(machine, _)| *machine).collect()
     }
 
     /// The machine that [reports](Node::report_leadership) leading in the highest epoch.
@@ -223,7 +223,7 @@ impl World {
     pub fn leader(&self) -> Option<NodeId> {
         let slots = self.0.slots.borrow();
         let leaders = slots.iter().filter_map(|(machine, slot)| {
-            let leader_epoch = slot.running.as_ref()?.leader_epoch.as_ref()?;
+            let leader_epoch = slot.running_process.as_ref()?.leader_epoch.as_ref()?;
             Some((leader_epoch()?, *machine))
         });
         leaders.max().map(|(_, machine)| machine)
@@ -251,10 +251,10 @@ impl World {
                 conditions: Mutex::default(),
             }),
             program: None,
-            running: None,
+            running_process: None,
             is_enabled: false,
-            outages: 0,
-            clock_faults: 0,
+            outage_count: 0,
+            clock_fault_count: 0,
             restart_at: Duration::ZERO,
         }))
     }
@@ -272,7 +272,8 @@ impl World {
         let now = self.elapsed();
         let slots = self.0.slots.borrow();
         let due_programs = slots.iter().filter_map(|(machine, slot)| {
-            let is_idle = slot.is_enabled && slot.running.is_none() && slot.outages == 0;
+            let is_idle =
+                slot.is_enabled && slot.running_process.is_none() && slot.outage_count == 0;
             let program = slot
                 .program
                 .as_ref()
@@ -285,11 +286,11 @@ impl World {
             let (context, (terminate, terminated)) = (self.new_context(id), watch::channel(false));
             context.log("the process starts");
             self.with_slot(id, |slot| {
-                if slot.clock_faults > 0 {
+                if slot.clock_fault_count > 0 {
                     context.note_wrong_clock();
                 }
                 let context = Arc::clone(&context);
-                slot.running = Some(RunningProcess {
+                slot.running_process = Some(RunningProcess {
                     context,
                     terminate,
                     leader_epoch: None,
@@ -310,17 +311,17 @@ impl World {
 
     pub(super) fn on_process_exit(&self, machine: NodeId) {
         let restart_at = self.elapsed() + Duration::from_millis(self.random(RESTART_DELAY_MS));
-        let running = self.with_slot(machine, |slot| {
+        let running_process = self.with_slot(machine, |slot| {
             slot.restart_at = restart_at;
-            slot.running.take()
+            slot.running_process.take()
         });
-        drop(running);
+        drop(running_process);
     }
 
     /// Applies the power losses of this tick, now that their processes are gone.
     pub(super) fn recover_disks(&self) -> io::Result<()> {
         let slots = self.0.slots.borrow();
-        let mut stopped_slots = slots.values().filter(|slot| slot.running.is_none());
+        let mut stopped_slots = slots.values().filter(|slot| slot.running_process.is_none());
         stopped_slots.try_for_each(|slot| lock(&slot.machine.disk).recover(&self.0.state))
     }
 
@@ -333,14 +334,14 @@ impl World {
 
 impl MachineSlot {
     pub(super) fn kill(&self) {
-        if let Some(running) = &self.running {
-            running.context.kill();
+        if let Some(running_process) = &self.running_process {
+            running_process.context.kill();
         }
     }
 
     pub(super) fn terminate(&self) {
-        if let Some(running) = &self.running {
-            running.terminate.send_replace(true);
+        if let Some(running_process) = &self.running_process {
+            running_process.terminate.send_replace(true);
         }
     }
 }

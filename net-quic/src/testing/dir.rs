@@ -33,7 +33,7 @@ pub struct TestDir {
     authority: ClusterCa,
     addresses: Vec<SocketAddr>,
     path: PathBuf,
-    temp: TempDir,
+    temp_dir: TempDir,
 }
 
 impl fmt::Debug for TestDir {
@@ -46,7 +46,7 @@ impl Drop for TestDir {
     fn drop(&mut self) {
         // A dropped node stops in the background. Its last files can interrupt the removal, which
         // would leave hundreds of megabytes behind.
-        let _ = (0..REMOVAL_ATTEMPTS).find(|_| fs::remove_dir_all(self.temp.path()).is_ok());
+        let _ = (0..REMOVAL_ATTEMPTS).find(|_| fs::remove_dir_all(self.temp_dir.path()).is_ok());
     }
 }
 
@@ -59,32 +59,35 @@ impl Deref for TestDir {
 }
 
 impl TestDir {
-    /// Creates a cluster whose initial members are nodes 1 to `nodes`.
+    /// Creates a cluster whose initial members are nodes 1 to `node_count`.
     ///
     /// # Panics
     /// If the temporary directory cannot be written.
     #[must_use]
-    pub fn new(nodes: u16) -> Self {
-        let temp = TempDir::with_prefix("test-cluster-").expect(EXPECT_WRITABLE);
-        let (path, addresses) = (temp.path().join("cluster"), free_addresses(nodes.into()));
+    pub fn new(node_count: u16) -> Self {
+        let temp_dir = TempDir::with_prefix("test-cluster-").expect(EXPECT_WRITABLE);
+        let (path, addresses) = (
+            temp_dir.path().join("cluster"),
+            free_addresses(node_count.into()),
+        );
         let cluster = ClusterDir::open_or_create(&path, &addresses).expect(EXPECT_WRITABLE);
-        let client = cluster.identity(Role::Client).expect("it was just issued");
+        let client_identity = cluster.identity(Role::Client).expect("it was just issued");
         Self {
-            id: client.name().cluster,
+            id: client_identity.name().cluster,
             authority: ClusterCa::load(&path).expect("it was just saved"),
             cluster,
             addresses,
             path,
-            temp,
+            temp_dir,
         }
     }
 
     /// Like [`new`](Self::new), but each disk is [formatted](Self::format) on its own, so the
     /// nodes learn each other's disk IDs only when they meet.
     #[must_use]
-    pub fn formatted_separately(nodes: u16) -> Self {
-        let dir = Self::new(nodes);
-        for node in 1..=nodes {
+    pub fn formatted_separately(node_count: u16) -> Self {
+        let dir = Self::new(node_count);
+        for node in 1..=node_count {
             dir.format(NodeId(node));
         }
         dir
@@ -132,7 +135,7 @@ impl TestDir {
     /// A path beside the cluster's directory, for example for a backup. It is removed with it.
     #[must_use]
     pub fn scratch(&self, name: &str) -> PathBuf {
-        self.temp.path().join(name)
+        self.temp_dir.path().join(name)
     }
 
     /// A node's [settings](ClusterDir::settings) with small log segments.

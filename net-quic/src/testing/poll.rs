@@ -30,10 +30,10 @@ pub async fn until(condition: &str, mut holds: impl FnMut() -> bool) {
 /// Like [`until`], but blocks the thread.
 #[track_caller]
 pub fn block_until(condition: &str, mut holds: impl FnMut() -> bool) {
-    let start = Instant::now();
+    let started_at = Instant::now();
     while !holds() {
         assert!(
-            start.elapsed() < TIMEOUT,
+            started_at.elapsed() < TIMEOUT,
             "timed out waiting until {condition}"
         );
         thread::sleep(POLL_INTERVAL);
@@ -67,11 +67,11 @@ pub fn block_retrying<T, E: Debug>(
     timeout: Duration,
     mut attempt: impl FnMut() -> Result<T, E>,
 ) -> T {
-    let start = Instant::now();
+    let started_at = Instant::now();
     loop {
         match attempt() {
             Ok(value) => return value,
-            Err(error) => assert!(start.elapsed() < timeout, "timed out: {error:?}"),
+            Err(error) => assert!(started_at.elapsed() < timeout, "timed out: {error:?}"),
         }
         thread::sleep(RETRY_INTERVAL);
     }

@@ -29,13 +29,13 @@ impl Slot {
     /// Takes a slot, unless `limit` are in use.
     pub(crate) fn try_acquire(
         shared: &Arc<Shared>,
-        select: fn(&Shared) -> &AtomicUsize,
+        select_counter: fn(&Shared) -> &AtomicUsize,
         limit: usize,
     ) -> Option<Self> {
-        let count = select(shared).fetch_add(1, AcqRel);
+        let count = select_counter(shared).fetch_add(1, AcqRel);
         let slot = Self {
             shared: Arc::clone(shared),
-            counter: select,
+            counter: select_counter,
         };
         (count < limit).then_some(slot)
     }
@@ -63,23 +63,23 @@ impl<K: Ord + Clone> KeyedSlot<K> {
     /// Takes a slot, unless `limit` are in use for `key`.
     fn try_acquire(
         shared: &Arc<Shared>,
-        select: fn(&Shared) -> &Quota<K>,
+        select_quota: fn(&Shared) -> &Quota<K>,
         key: K,
         limit: usize,
     ) -> Option<Self> {
-        let mut quota = select(shared)
+        let mut counts = select_quota(shared)
             .0
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let count = quota.get(&key).copied().unwrap_or(0);
+        let count = counts.get(&key).copied().unwrap_or(0);
         if count >= limit {
             return None;
         }
-        quota.insert(key.clone(), count + 1);
-        drop(quota);
+        counts.insert(key.clone(), count + 1);
+        drop(counts);
         Some(Self {
             shared: Arc::clone(shared),
-            quota: select,
+            quota: select_quota,
             key,
         })
     }
@@ -87,12 +87,12 @@ impl<K: Ord + Clone> KeyedSlot<K> {
 
 impl<K: Ord> Drop for KeyedSlot<K> {
     fn drop(&mut self) {
-        let quota = &(self.quota)(&self.shared).0;
-        let mut quota = quota.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = quota.get_mut(&self.key) {
+        let counts = &(self.quota)(&self.shared).0;
+        let mut counts = counts.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(count) = counts.get_mut(&self.key) {
             *count -= 1;
             if *count == 0 {
-                quota.remove(&self.key);
+                counts.remove(&self.key);
             }
         }
     }
@@ -111,12 +111,12 @@ fn address_limit_key(address: IpAddr) -> IpAddr {
 pub(crate) async fn run(shared: Arc<Shared>) {
     let limits = shared.limits.clone();
     while let Some(incoming) = shared.quinn.accept().await {
-        let in_progress = shared.handshakes.load(std::sync::atomic::Ordering::Acquire);
+        let handshakes_in_progress = shared.handshakes.load(std::sync::atomic::Ordering::Acquire);
         let is_address_validated = incoming.remote_address_validated();
         // Under load, send a stateless retry. A spoofed flood then costs one small packet each, and
         // no state.
         if !is_address_validated
-            && in_progress >= limits.handshakes_unvalidated
+            && handshakes_in_progress >= limits.handshakes_unvalidated
             && incoming.may_retry()
         {
             shared.stats.add(Counter::Retried, 1);
@@ -129,11 +129,14 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             continue;
         };
         // A single address must not be able to take all handshake slots.
-        let from = address_limit_key(incoming.remote_address().ip());
+        let address_key = address_limit_key(incoming.remote_address().ip());
         let max_handshakes = limits.handshakes_from_one;
-        let Some(address_slot) =
-            KeyedSlot::try_acquire(&shared, |s| &s.handshakes_by_address, from, max_handshakes)
-        else {
+        let Some(address_slot) = KeyedSlot::try_acquire(
+            &shared,
+            |s| &s.handshakes_by_address,
+            address_key,
+            max_handshakes,
+        ) else {
             shared.stats.add(Counter::TurnedAway, 1);
             incoming.refuse();
             continue;
@@ -189,8 +192,8 @@ async fn handle_incoming(
     drop(slots);
     match established {
         Ok((established, None)) => connection::run(&shared, connection, established, false).await,
-        Ok((established, Some(admitted))) => {
-            serve_client(&shared, connection, established, admitted).await
+        Ok((established, Some(admitted_client))) => {
+            serve_client(&shared, connection, established, admitted_client).await
         }
         // `admit_client` has already logged the cases that an operator can fix.
         Err(close_reason) if close_reason.counter == Counter::TurnedAway => {
@@ -277,11 +280,11 @@ fn admit_client(
 ) -> Result<AdmittedClient, CloseReason> {
     let rejection = |reason: &str| CloseReason::new(Counter::TurnedAway, reason);
     let slots = acquire_client_slots(shared, connection).map_err(|reason| {
-        let from = connection.remote_address().ip();
+        let remote_ip = connection.remote_address().ip();
         let message = format!("{reason}: raise `Limits::clients`, or `clients` in the node's file");
         shared
             .stats
-            .count_and_warn(Counter::ClientsRefused, from, message);
+            .count_and_warn(Counter::ClientsRefused, remote_ip, message);
         rejection(reason)
     })?;
     let service = shared.service();

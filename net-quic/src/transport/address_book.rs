@@ -90,9 +90,9 @@ impl AddressBook {
         self.configured = configured;
     }
 
-    pub(crate) fn set_group_zero(&mut self, group: Arc<Group>) {
-        let index = group.index;
-        if let Some(previous_group) = self.group.replace(group)
+    pub(crate) fn set_group_zero(&mut self, membership: Arc<Group>) {
+        let index = membership.index;
+        if let Some(previous_group) = self.group.replace(membership)
             && previous_group.is_settled
             && previous_group.index != index
         {
@@ -145,8 +145,8 @@ impl AddressBook {
     fn group_zero_locations(&self, local_node: NodeId) -> SortedMap<NodeId, PeerLocation> {
         let mut locations = SortedMap::<NodeId, PeerLocation>::new();
         let memberships = self.group.iter().chain(&self.committed_group);
-        for group in memberships {
-            let members = &group.members;
+        for membership in memberships {
+            let members = &membership.members;
             let all_members = members.voters.iter().chain(&members.learners);
             for member in all_members.chain(&members.outgoing) {
                 let disk = Some(member.disk).filter(|disk| *disk != DiskId::default());
@@ -167,20 +167,21 @@ impl AddressBook {
                 .iter()
                 .for_each(|address| location.add_address(address));
         }
-        let (Some(group), Some(committed_group)) = (&self.group, &self.committed_group) else {
+        let (Some(membership), Some(committed_membership)) = (&self.group, &self.committed_group)
+        else {
             return locations;
         };
-        let is_committed = committed_group.index == group.index;
-        if is_committed && group.index.0 > 0 && group.member(local_node).is_some() {
-            locations.retain(|node, _| group.member(*node).is_some());
+        let is_committed = committed_membership.index == membership.index;
+        if is_committed && membership.index.0 > 0 && membership.member(local_node).is_some() {
+            locations.retain(|node, _| membership.member(*node).is_some());
         }
         locations
     }
 
     /// The log index of the newest membership.
     pub(crate) fn membership_index(&self) -> Index {
-        let group = self.group.as_ref();
-        group.map_or(Index::ZERO, |group| group.index)
+        let membership = self.group.as_ref();
+        membership.map_or(Index::ZERO, |membership| membership.index)
     }
 
     /// The addresses to advertise to clients: those of all groups' members, or of all configured
@@ -190,8 +191,9 @@ impl AddressBook {
         local_node: NodeId,
     ) -> BTreeMap<NodeId, Vec<HostAddress>> {
         let locations = self.locations(local_node).into_iter();
-        let group = self.group.as_ref();
-        let is_member = |node| group.is_none_or(|group| group.member(node).is_some());
+        let membership = self.group.as_ref();
+        let is_member =
+            |node| membership.is_none_or(|membership| membership.member(node).is_some());
         let other_group_members: SortedSet<_> =
             self.other_groups.facts().map(|(node, _)| *node).collect();
         let members =
@@ -255,9 +257,9 @@ mod tests {
     /// Each change makes every node recompute all entries of the book.
     #[test]
     fn joining_many_groups_changes_the_book_like_joining_one() {
-        let counts_after_joining = |groups: u32| {
+        let counts_after_joining = |group_count: u32| {
             let mut book = AddressBook::default();
-            let changes = (1..=groups).filter(|group| {
+            let changes = (1..=group_count).filter(|group| {
                 let members = (1..=4).map(|node| {
                     // Each replica has its own identity.
                     let identity = DiskId(u128::from(node) << 64 | u128::from(*group));
@@ -343,9 +345,9 @@ mod tests {
 
     #[test]
     fn a_moved_member_is_dialed_at_its_address_in_the_membership() {
-        let moved = member(NodeId(2), DiskId::default(), loopback_address(20));
+        let moved_member = member(NodeId(2), DiskId::default(), loopback_address(20));
         let locations =
-            book_with_voters(&[member_without_details(1), moved], true).locations(NodeId(1));
+            book_with_voters(&[member_without_details(1), moved_member], true).locations(NodeId(1));
         assert_eq!(locations[&NodeId(2)].addresses, [host(20), host(2)]);
         assert_eq!(locations[&NodeId(1)].addresses, [host(1)]);
     }
@@ -353,9 +355,9 @@ mod tests {
     #[test]
     fn unusable_address_is_ignored() {
         let wildcard_address: SocketAddr = ([0, 0, 0, 0], 20).into();
-        let moved = member(NodeId(2), DiskId::default(), wildcard_address);
+        let moved_member = member(NodeId(2), DiskId::default(), wildcard_address);
         let locations =
-            book_with_voters(&[member_without_details(1), moved], true).locations(NodeId(1));
+            book_with_voters(&[member_without_details(1), moved_member], true).locations(NodeId(1));
         assert_eq!(locations[&NodeId(2)].addresses, [host(2)]);
     }
 

@@ -70,7 +70,7 @@ pub(super) fn run<R: Registry>(file: &Path) -> anyhow::Result<u8> {
 ///
 /// # Errors
 /// All problems found, in one line.
-pub(super) fn before_start(config: &Config, identity: &Identity) -> Result<(), String> {
+pub(super) fn check_before_start(config: &Config, identity: &Identity) -> Result<(), String> {
     let problems = certificate_problem(config, identity).into_iter();
     let problems = problems.chain(link_control(config).err().map(|error| error.to_string()));
     let problems: Vec<_> = problems.chain(unavailable_addresses(config)).collect();
@@ -84,24 +84,26 @@ pub(super) fn before_start(config: &Config, identity: &Identity) -> Result<(), S
 /// itself.
 fn unavailable_addresses(config: &Config) -> Vec<String> {
     let listen_result = UdpSocket::bind(config.listen).map(drop);
-    let monitor = config.monitor.map(|monitor_address| {
+    let monitor_bind_result = config.monitor.map(|monitor_address| {
         (
             monitor_address,
             TcpListener::bind(monitor_address).map(drop),
         )
     });
-    let bind_results = [(config.listen, listen_result)].into_iter().chain(monitor);
-    let unavailable =
+    let bind_results = [(config.listen, listen_result)]
+        .into_iter()
+        .chain(monitor_bind_result);
+    let bind_failures =
         bind_results.filter_map(|(address, bind_result)| Some((address, bind_result.err()?)));
-    let unavailable = unavailable.map(|(address, error)| {
+    let bind_failures = bind_failures.map(|(address, error)| {
         format!(
             "cannot listen at {address}: {error}; stop the process that uses it, or configure another address"
         )
     });
-    let unavailable: Vec<_> = unavailable.collect();
-    match unavailable.is_empty() || is_running(config) {
+    let bind_failures: Vec<_> = bind_failures.collect();
+    match bind_failures.is_empty() || is_running(config) {
         true => Vec::new(),
-        false => unavailable,
+        false => bind_failures,
     }
 }
 
@@ -119,13 +121,13 @@ fn certificate_problem(config: &Config, identity: &Identity) -> Option<String> {
 }
 
 /// Reads the members of the node's first group from its log.
-struct StoredMembers<'a> {
+struct StoredMembersReader<'a> {
     config: &'a Config,
     log: &'a Inspection,
     members: Option<Vec<NodeId>>,
 }
 
-impl PlacedVisitor for StoredMembers<'_> {
+impl PlacedVisitor for StoredMembersReader<'_> {
     fn visit<A: Runnable>(&mut self, options: A::Options) {
         if let (Ok(initial_members), Some(group)) =
             (initial_members(self.config), self.config.group_ids().next())
@@ -143,14 +145,14 @@ fn check_preferred_leaders<R: Registry>(
     problems: &mut Vec<String>,
     warnings: &mut Vec<String>,
 ) {
-    let unlisted = unlisted_leaders(config);
-    if unlisted.is_empty() {
+    let unlisted_nodes = unlisted_leaders(config);
+    if unlisted_nodes.is_empty() {
         return;
     }
     let members = match log {
         _ if !super::supports_multiple_groups::<R>(&config.algorithm) => Some(Vec::new()),
         Some(log) => {
-            let mut visitor = StoredMembers {
+            let mut visitor = StoredMembersReader {
                 config,
                 log,
                 members: None,
@@ -162,7 +164,7 @@ fn check_preferred_leaders<R: Registry>(
         }
         None => None,
     };
-    for node in unlisted {
+    for node in unlisted_nodes {
         match &members {
             Some(members) if members.contains(&node) => {}
             Some(_) => problems.push(not_a_member_message(node)),
@@ -182,13 +184,13 @@ fn is_running(config: &Config) -> bool {
 }
 
 /// Checks that the protocol accepts these members and options.
-struct CheckProtocol<'a> {
+struct ProtocolChecker<'a> {
     config: &'a Config,
     initial_members: Option<Members>,
     problems: &'a mut Vec<String>,
 }
 
-impl PlacedVisitor for CheckProtocol<'_> {
+impl PlacedVisitor for ProtocolChecker<'_> {
     fn visit<A: Runnable>(&mut self, options: A::Options) {
         let node = NodeId(self.config.node);
         if let Some(initial_members) = &self.initial_members
@@ -223,7 +225,7 @@ fn check_protocol<R: Registry>(config: &Config, problems: &mut Vec<String>) {
     if let Err(error @ QuorumError::TooMany(_)) = &initial_members {
         problems.push(error.to_string());
     }
-    let mut visitor = CheckProtocol {
+    let mut visitor = ProtocolChecker {
         config,
         initial_members: initial_members.ok(),
         problems: &mut *problems,
@@ -241,21 +243,22 @@ fn initial_members(config: &Config) -> Result<Members, QuorumError> {
 }
 
 /// Checks that the replicas can start from their stored state.
-struct CheckStored<'a> {
+struct StoredStateChecker<'a> {
     config: &'a Config,
     log: &'a Inspection,
     result: Result<(), StartError>,
 }
 
-impl PlacedVisitor for CheckStored<'_> {
+impl PlacedVisitor for StoredStateChecker<'_> {
     fn visit<A: Runnable>(&mut self, options: A::Options) {
         // Other errors in the list have been reported with the file itself.
         if let Ok(initial_members) = initial_members(self.config) {
             let groups = self.config.group_ids();
-            let application = super::cluster_settings::application_name::<A>(self.config, &options);
+            let application_name =
+                super::cluster_settings::application_name::<A>(self.config, &options);
             self.result = node::check_stored::<A>(self.log, groups, &initial_members, &options)
                 .and_then(|()| {
-                    application.map_or(Ok(()), |name| node::check_application(self.log, name))
+                    application_name.map_or(Ok(()), |name| node::check_application(self.log, name))
                 });
         }
     }
@@ -267,14 +270,14 @@ fn stored_state_problem<R: Registry>(config: &Config, log: &Inspection) -> Optio
         // Already reported. Checking that many groups would take too long.
         return None;
     }
-    let groups = match node::stored_groups(log) {
-        Ok(groups) => groups,
+    let stored_groups = match node::stored_groups(log) {
+        Ok(stored_groups) => stored_groups,
         Err(error) => return Some(one_line(&error.into())),
     };
-    if let Err(error) = check_group_count(config, groups) {
+    if let Err(error) = check_group_count(config, stored_groups) {
         return Some(one_line(&error));
     }
-    let mut visitor = CheckStored {
+    let mut visitor = StoredStateChecker {
         config,
         log,
         result: Ok(()),

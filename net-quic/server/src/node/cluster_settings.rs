@@ -116,15 +116,15 @@ async fn check(file: &Path, client: &Client, expected: &SettingValues) -> anyhow
             Some((node, serde_json::from_str::<Value>(&text).ok()?))
         });
     }
-    let mut tally = Tally::new(requests.len());
+    let mut comparison = ReplyComparison::new(requests.len());
     while let Some(reply) = requests.join_next().await {
         if let Ok(Some((node, status))) = reply
-            && tally.add(node, &status, expected)
+            && comparison.add(node, &status, expected)
         {
             break;
         }
     }
-    match (tally.other_application.take(), tally.difference()) {
+    match (comparison.other_application.take(), comparison.difference()) {
         (Some(name), Some(_)) => Err(refusal(format!(
             "{}: the cluster runs the application {name:?}, and this program does not: use the \
              service's own program, which replaces a disk with `ClusterDir::rejoin`",
@@ -140,7 +140,7 @@ async fn check(file: &Path, client: &Client, expected: &SettingValues) -> anyhow
 
 /// The replies so far. The file may be that of a misconfigured node, so one node that agrees with it
 /// is not always enough.
-struct Tally {
+struct ReplyComparison {
     node_count: usize,
     /// Nodes that report no other value. Releases before 0.1.2 report none at all.
     compatible_count: usize,
@@ -149,7 +149,7 @@ struct Tally {
     other_application: Option<String>,
 }
 
-impl Tally {
+impl ReplyComparison {
     const fn new(node_count: usize) -> Self {
         Self {
             node_count,
@@ -178,8 +178,9 @@ impl Tally {
         }
         self.compatible_count += 1;
         // A file may list nodes that were removed long ago, so that no majority of them replies.
-        let count = |field: &str| status[field].as_array().map(Vec::len);
-        let agrees_with_peers = count("settings_differ") == Some(0) && count("connected") > Some(0);
+        let array_len = |field: &str| status[field].as_array().map(Vec::len);
+        let agrees_with_peers =
+            array_len("settings_differ") == Some(0) && array_len("connected") > Some(0);
         agrees_with_peers || 2 * self.compatible_count > self.node_count
     }
 
@@ -197,26 +198,33 @@ mod tests {
     /// How many of three nodes' replies are needed, and the result for a file with `groups = 4`.
     fn outcome(replies: &[&Value]) -> (usize, Option<String>) {
         let expected = [(GROUPS_SETTING.to_owned(), "4".to_owned())].into();
-        let mut tally = Tally::new(3);
+        let mut comparison = ReplyComparison::new(3);
         let mut replies = (1..).map(NodeId).zip(replies);
-        let last = replies.position(|(node, status)| tally.add(node, status, &expected));
-        (last.map_or(3, |last| last + 1), tally.difference())
+        let deciding_position =
+            replies.position(|(node, status)| comparison.add(node, status, &expected));
+        (
+            deciding_position.map_or(3, |deciding_position| deciding_position + 1),
+            comparison.difference(),
+        )
     }
 
     #[test]
     fn a_file_is_compared_with_the_majority_of_the_nodes() {
         let status = |groups: &str, differences: &[&str]| json!({"settings": {"groups": groups}, "settings_differ": differences, "connected": [9]});
         let (healthy, older_release) = (status("4", &[]), json!({"connected": [9]}));
-        let (equal, other) = (status("4", &["…"]), status("3", &["…"]));
+        let (same_groups, other_groups) = (status("4", &["…"]), status("3", &["…"]));
         assert_eq!(outcome(&[&healthy]), (1, None));
         assert_eq!(outcome(&[&older_release, &older_release]), (2, None));
-        assert_eq!(outcome(&[&other, &equal, &equal]), (3, None));
+        assert_eq!(
+            outcome(&[&other_groups, &same_groups, &same_groups]),
+            (3, None)
+        );
         assert_eq!(outcome(&[]), (3, None));
         let expected = "the setting `groups` is 4 in this file and 3 on node 3";
         assert_eq!(
-            outcome(&[&equal, &other, &other]),
+            outcome(&[&same_groups, &other_groups, &other_groups]),
             (3, Some(expected.into()))
         );
-        assert!(outcome(&[&older_release, &other]).1.is_some());
+        assert!(outcome(&[&older_release, &other_groups]).1.is_some());
     }
 }

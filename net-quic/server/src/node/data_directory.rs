@@ -109,7 +109,7 @@ pub(super) fn stale_config_problem(config: &Config) -> Option<String> {
     let initial_members_if_joined = |group: GroupId| {
         let directory = match group {
             GroupId(0) => config.data.clone(),
-            GroupId(number) => config.data.join("groups").join(number.to_string()),
+            GroupId(group_number) => config.data.join("groups").join(group_number.to_string()),
         };
         match Founding::read(&RealFileSystem, &directory).ok()??.founders {
             // A node that joined later is not among the initial members that it stores.
@@ -128,15 +128,17 @@ pub(super) fn stale_config_problem(config: &Config) -> Option<String> {
     let joins = joins_to_toml(config.readmitted(Index(1)));
     // `--rejoin` adds these peers for a node that was its group's only initial member.
     let configured_members = config.founders();
-    let unlisted = initial_members
+    let unlisted_members = initial_members
         .iter()
         .filter(|node| !configured_members.contains(node));
-    let unlisted: Vec<_> = unlisted.map(|node| format!("node {node}")).collect();
-    let peers_advice = match unlisted.is_empty() {
+    let unlisted_members: Vec<_> = unlisted_members
+        .map(|node| format!("node {node}"))
+        .collect();
+    let peers_advice = match unlisted_members.is_empty() {
         true => String::new(),
         false => format!(
             ", and at its end a [[peer]] with the address of each of these: {}",
-            unlisted.join(", ")
+            unlisted_members.join(", ")
         ),
     };
     Some(format!(

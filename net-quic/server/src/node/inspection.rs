@@ -63,8 +63,8 @@ impl Inspection {
         let mut counters = self.counts.clone();
         counters.insert("messages".to_owned(), total_sent(""));
         counters.insert("bytes".to_owned(), total_sent("_bytes"));
-        if let Some(lost) = self.lost_ballots() {
-            counters.insert(Self::LOST_BALLOTS.to_owned(), lost);
+        if let Some(lost_ballots) = self.lost_ballots() {
+            counters.insert(Self::LOST_BALLOTS.to_owned(), lost_ballots);
         }
         counters
     }

@@ -47,8 +47,9 @@ pub(super) fn start() {
 fn build_filter(text: &str) -> (EnvFilter, Vec<String>) {
     let parts = text.split(',').map(str::trim);
     let parts = parts.filter(|part| !part.is_empty());
-    let (mut parts, invalid): (Vec<_>, Vec<_>) = parts.partition(|part| is_valid_directive(part));
-    let mut mistakes: Vec<_> = invalid
+    let (mut parts, invalid_parts): (Vec<_>, Vec<_>) =
+        parts.partition(|part| is_valid_directive(part));
+    let mut mistakes: Vec<_> = invalid_parts
         .iter()
         .map(|part| {
             format!(
@@ -58,8 +59,8 @@ fn build_filter(text: &str) -> (EnvFilter, Vec<String>) {
         })
         .collect();
     if !parts.iter().any(|part| part.parse::<LevelFilter>().is_ok()) {
-        let suspicious = parts.iter().filter(|part| is_unknown_target(part));
-        mistakes.extend(suspicious.map(|part| {
+        let suspicious_parts = parts.iter().filter(|part| is_unknown_target(part));
+        mistakes.extend(suspicious_parts.map(|part| {
             format!(
                 "`{part}` is not a log level, so it is treated as a module; warnings from other \
                  modules are shown too"
@@ -69,7 +70,10 @@ fn build_filter(text: &str) -> (EnvFilter, Vec<String>) {
             parts.push("warn");
         }
     }
-    let directives: Vec<_> = parts.into_iter().flat_map(with_current_name).collect();
+    let directives: Vec<_> = parts
+        .into_iter()
+        .flat_map(with_current_crate_name)
+        .collect();
     (
         EnvFilter::builder().parse_lossy(directives.join(",")),
         mistakes,
@@ -77,10 +81,10 @@ fn build_filter(text: &str) -> (EnvFilter, Vec<String>) {
 }
 
 /// Up to release 0.1.1 this crate's modules were in `xtask`, so a directive for `xtask` selects both.
-fn with_current_name(directive: &str) -> impl Iterator<Item = String> {
+fn with_current_crate_name(directive: &str) -> impl Iterator<Item = String> {
     let rest = directive.strip_prefix("xtask");
-    let current = rest.map(|rest| format!("consensus_node{rest}"));
-    current.into_iter().chain([directive.to_owned()])
+    let current_directive = rest.map(|rest| format!("consensus_node{rest}"));
+    current_directive.into_iter().chain([directive.to_owned()])
 }
 
 fn is_valid_directive(part: &str) -> bool {

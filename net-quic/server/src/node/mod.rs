@@ -46,7 +46,7 @@ use consensus_node_core::{
 };
 
 use net_quic::Identity;
-use protocol_options::{CheckOptions, WithOptions};
+use protocol_options::{OptionsChecker, WithOptions};
 use serve::ReloadTriggers;
 use std::{any::Any, marker::PhantomData, path::Path, time::Duration};
 
@@ -87,7 +87,7 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
         tracing::warn!("{UNUSED_SNAPSHOT_BYTES}");
     }
     check_duplicate_addresses::<R>(&flags.config, &config)?;
-    let mut reloads = ReloadTriggers {
+    let mut reload_triggers = ReloadTriggers {
         requests: reload_requests,
         reloader: Reloader::new(&flags.config, config.clone()),
     };
@@ -115,18 +115,18 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
     if !visit::<R>(&config, &mut NoopVisitor) {
         return Err(config_error(unsupported_coordinator_message(&config)));
     }
-    check::before_start(&config, &identity).map_err(config_error)?;
+    check::check_before_start(&config, &identity).map_err(config_error)?;
     protocol_options::warn_of_classic_mode(&config);
     // Rejoining renames the data directory, so it comes after all checks of the configuration.
     if let Some(operator) = &flags.rejoin {
         config = crate::operate::run(readmit::<R>(Rejoin::new(&flags.config, config, operator)))?;
-        reloads.reloader.config = config.clone();
+        reload_triggers.reloader.config = config.clone();
     }
     if let Some(problem) = config.cannot_join() {
         return Err(config_error(problem));
     }
     let mut visitor = RunVisitor::<R> {
-        arguments: Some((config.clone(), identity, flags.clone(), reloads)),
+        arguments: Some((config.clone(), identity, flags.clone(), reload_triggers)),
         result: Ok(DONE),
         registry: PhantomData,
     };
@@ -205,11 +205,11 @@ fn inapplicable_settings<R: Registry>(config: &Config) -> Vec<String> {
             config.groups
         ));
     }
-    let mut check = CheckOptions {
+    let mut checker = OptionsChecker {
         named_options: &config.options,
         problems: &mut problems,
     };
-    visit_without_options::<R>(config, &mut check);
+    visit_without_options::<R>(config, &mut checker);
     problems
 }
 
@@ -258,9 +258,10 @@ fn visit_without_options<R: Registry>(config: &Config, visitor: &mut impl Placed
     choices.election_timeout = config.election_timeout.map(Duration::from);
     choices.shards = config.shards;
     // A joining node may list no peers yet.
-    let participants = config.nodes().max(1).saturating_sub(coordinator.nodes());
+    let participant_count = config.nodes().max(1).saturating_sub(coordinator.nodes());
     let name = &config.algorithm;
-    participants > 0 && placed_with::<R>(name, coordinator, participants, choices, visitor)
+    participant_count > 0
+        && placed_with::<R>(name, coordinator, participant_count, choices, visitor)
 }
 
 /// The options of a configuration whose algorithm is `A`.
@@ -293,8 +294,8 @@ struct RunVisitor<R> {
 
 impl<R: Registry> PlacedVisitor for RunVisitor<R> {
     fn visit<A: Runnable>(&mut self, options: A::Options) {
-        if let Some((config, identity, flags, reloads)) = self.arguments.take() {
-            self.result = serve::run::<R, A>(config, identity, options, &flags, reloads);
+        if let Some((config, identity, flags, reload_triggers)) = self.arguments.take() {
+            self.result = serve::run::<R, A>(config, identity, options, &flags, reload_triggers);
         }
     }
 }

@@ -73,7 +73,7 @@ pub(super) struct WithOptions<'a, V> {
 
 impl<V: PlacedVisitor> PlacedVisitor for WithOptions<'_, V> {
     fn visit<A: Runnable>(&mut self, mut options: A::Options) {
-        // `CheckOptions` reports the error. Nothing may run with other options than the file's.
+        // `OptionsChecker` reports the error. Nothing may run with other options than the file's.
         if apply_options::<A>(self.named_options, &mut options).is_ok() {
             self.visitor.visit::<A>(options);
         }
@@ -81,12 +81,12 @@ impl<V: PlacedVisitor> PlacedVisitor for WithOptions<'_, V> {
 }
 
 /// Finds the first named option that an algorithm rejects.
-pub(super) struct CheckOptions<'a> {
+pub(super) struct OptionsChecker<'a> {
     pub(super) named_options: &'a NamedOptions,
     pub(super) problems: &'a mut Vec<String>,
 }
 
-impl PlacedVisitor for CheckOptions<'_> {
+impl PlacedVisitor for OptionsChecker<'_> {
     fn visit<A: Runnable>(&mut self, mut options: A::Options) {
         if let Err(problem) = apply_options::<A>(self.named_options, &mut options) {
             self.problems.push(format!("options: {problem}"));

@@ -18,8 +18,9 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The entries of `preferred_leaders` that are neither this node nor a `[[peer]]`.
 pub(super) fn unlisted_leaders(config: &Config) -> Vec<NodeId> {
     let (initial_members, local_node) = (config.founders(), NodeId(config.node));
-    let preferred = config.preferred_leaders.iter().copied().map(NodeId);
-    let unlisted = preferred.filter(|node| *node != local_node && !initial_members.contains(node));
+    let preferred_leaders = config.preferred_leaders.iter().copied().map(NodeId);
+    let unlisted =
+        preferred_leaders.filter(|node| *node != local_node && !initial_members.contains(node));
     unlisted.collect()
 }
 
@@ -50,8 +51,8 @@ fn unresolved_hosts_with(config: &Config, resolve: fn(&str) -> io::Result<()>) -
     }
     drop(sender);
     let deadline = Instant::now() + RESOLVE_TIMEOUT;
-    let remaining = || deadline.saturating_duration_since(Instant::now());
-    while let Ok((node, result)) = results.recv_timeout(remaining()) {
+    let time_remaining = || deadline.saturating_duration_since(Instant::now());
+    while let Ok((node, result)) = results.recv_timeout(time_remaining()) {
         match result {
             Ok(()) => failures.remove(&node),
             Err(error) => failures.insert(node, error.to_string()),

@@ -308,13 +308,13 @@ fn added_node_address(
 /// Suggests `members --move` if the group's address for this node differs from its listen address.
 fn warn_of_move(config: &Config, known_address: &HostAddress) {
     let node = config.node;
-    if let Ok(announced) = config.announced()
+    if let Ok(announced_address) = config.announced()
         && known_address.socket().is_some()
-        && *known_address != announced
+        && *known_address != announced_address
     {
         tracing::warn!(
-            "node {node} listens at {announced}, but its group still advertises {known_address}: if that is its old address, \
-             run `{} members --config FILE --move {node}={announced}`",
+            "node {node} listens at {announced_address}, but its group still advertises {known_address}: if that is its old address, \
+             run `{} members --config FILE --move {node}={announced_address}`",
             crate::program::name()
         );
     }
@@ -342,7 +342,7 @@ fn failed_config_update_message(
     let lines = values
         .iter()
         .map(|(key, value)| format!("`{key} = {value}`"));
-    let others = unlisted_peers.iter().map(|peer| {
+    let peer_instructions = unlisted_peers.iter().map(|peer| {
         format!(
             "add a [[peer]] for node {} at {}, ",
             peer.node, peer.address
@@ -352,7 +352,7 @@ fn failed_config_update_message(
         "{error:#}. The group has readmitted node {node}: write {} at the top of the file, replacing any existing values, \
          {}start the node without `--rejoin`, and let it vote with `members --promote {node}`",
         lines.collect::<Vec<_>>().join(" and "),
-        others.collect::<String>()
+        peer_instructions.collect::<String>()
     )
 }
 
@@ -453,14 +453,14 @@ mod tests {
             directory.0.join("data-1/identity"),
         );
         let read = |file| fs::read(file).expect("it was not moved");
-        let before = (read(&file), read(&identity_file));
+        let contents_before = (read(&file), read(&identity_file));
         let wrong_path = directory.0.join("typo");
         let error = Rejoin::new(&file, config, &wrong_path)
             .readmit(&|_| {})
             .await
             .expect_err("there is no certificate");
         assert!(format!("{error:#}").contains("typo/operator"), "{error:#}");
-        assert_eq!((read(&file), read(&identity_file)), before);
+        assert_eq!((read(&file), read(&identity_file)), contents_before);
     }
 
     /// Otherwise a normal start would let the empty disk vote in the groups that have not

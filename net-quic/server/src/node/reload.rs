@@ -39,7 +39,7 @@ pub struct Reloader {
     file: PathBuf,
     /// The settings in effect.
     pub(super) config: Config,
-    pub(super) identity: IdentityReloader,
+    pub(super) identity_reloader: IdentityReloader,
 }
 
 impl Reloader {
@@ -49,7 +49,7 @@ impl Reloader {
     pub fn new(file: &Path, config: Config) -> Self {
         Self {
             file: file.to_owned(),
-            identity: IdentityReloader::new(config.identity.clone()),
+            identity_reloader: IdentityReloader::new(config.identity.clone()),
             config,
         }
     }
@@ -82,7 +82,7 @@ impl Reloader {
             }
         };
         let files = new_config.as_ref().map(|new_config| &new_config.identity);
-        self.identity.reload(replicas[0].1, files).await;
+        self.identity_reloader.reload(replicas[0].1, files).await;
         if let Some(new_config) = new_config {
             apply::<R, A>(replicas, &self.file, &mut self.config, &new_config);
         }
@@ -137,13 +137,14 @@ fn apply<R: Registry, A: Runnable>(
         tracing::warn!("the new log_memory is in force");
     }
     if new_config.calls_open != config.calls_open {
-        let calls = new_config.calls_open;
-        let calls = calls.unwrap_or_else(|| runtime::Options::default().calls_open);
+        let open_calls_max = new_config.calls_open;
+        let open_calls_max =
+            open_calls_max.unwrap_or_else(|| runtime::Options::default().calls_open);
         for (_, replica) in replicas {
-            replica.set_calls_open(calls);
+            replica.set_calls_open(open_calls_max);
         }
         config.calls_open = new_config.calls_open;
-        tracing::warn!("calls_open = {calls} is in force");
+        tracing::warn!("calls_open = {open_calls_max} is in force");
     }
     if new_config.commit_delay != config.commit_delay {
         config.commit_delay = new_config.commit_delay;
@@ -212,11 +213,11 @@ fn set_election_timeout<R: Registry, A: Runnable>(
              the two rolling restarts in docs/operating/settings.md"
         );
     }
-    let requested = Config {
+    let requested_config = Config {
         election_timeout: new_config.election_timeout,
         ..config.clone()
     };
-    let Some(options) = options::<R, A>(&requested) else {
+    let Some(options) = options::<R, A>(&requested_config) else {
         return;
     };
     // A node without leases exchanges no messages with a leader that uses them.
@@ -239,25 +240,25 @@ fn set_election_timeout<R: Registry, A: Runnable>(
 
 /// Logs the entries of `preferred_leaders` that have no effect.
 fn log_unknown_leaders<A: Runnable>(replica: &RunningNode<A>, file: &Path, config: &Config) {
-    let group = replica.group();
+    let membership = replica.group();
     for leader in unlisted_leaders(config) {
-        let mut members = group.iter().flat_map(|group| {
-            let members = &group.members;
+        let mut members = membership.iter().flat_map(|membership| {
+            let members = &membership.members;
             members.voters.iter().chain(&members.learners)
         });
-        if group.is_some() && !members.any(|member| member.node == leader) {
+        if membership.is_some() && !members.any(|member| member.node == leader) {
             tracing::warn!("{}: {}", file.display(), not_a_member_message(leader));
         }
     }
 }
 
 /// Logs the changes that cannot be applied.
-fn log_unapplied(file: &Path, current: &Config, new_config: &Config) {
+fn log_unapplied(file: &Path, current_config: &Config, new_config: &Config) {
     let file = file.display();
-    for key in restart_changes(current, new_config) {
+    for key in restart_changes(current_config, new_config) {
         tracing::error!("{file}: `{key}` cannot change while the node runs: restart it");
     }
-    for key in immutable_changes(current, new_config) {
+    for key in immutable_changes(current_config, new_config) {
         let fixed_scope = match key {
             // `--rejoin` writes both.
             "disk" | "joins" => "disk",
@@ -265,10 +266,10 @@ fn log_unapplied(file: &Path, current: &Config, new_config: &Config) {
         };
         tracing::error!(
             "{file}: `{key}` never changes in the life of a {fixed_scope}: {} before the next start",
-            undo_advice(current, key)
+            undo_advice(current_config, key)
         );
     }
-    let changed_members = changed_initial_members(current, new_config);
+    let changed_members = changed_initial_members(current_config, new_config);
     if !changed_members.is_empty() {
         tracing::error!(
             "{file}: [[peer]] must always list the initial members of the cluster, or the next start may fail: undo the \
@@ -281,8 +282,8 @@ fn log_unapplied(file: &Path, current: &Config, new_config: &Config) {
 
 /// Tells the operator how to undo the change of a key, since the old value may be recorded nowhere
 /// else.
-fn undo_advice(current: &Config, key: &str) -> String {
-    match toml::Table::try_from(current).map(|mut table| table.remove(key)) {
+fn undo_advice(current_config: &Config, key: &str) -> String {
+    match toml::Table::try_from(current_config).map(|mut table| table.remove(key)) {
         Ok(Some(value)) => format!("write `{key} = {value}` again"),
         Ok(None) => format!("remove the line `{key}`"),
         Err(_) => "write the old value again".to_owned(),
@@ -290,59 +291,75 @@ fn undo_advice(current: &Config, key: &str) -> String {
 }
 
 /// The changed keys that even a restart cannot apply.
-fn immutable_changes(current: &Config, new_config: &Config) -> Vec<&'static str> {
+fn immutable_changes(current_config: &Config, new_config: &Config) -> Vec<&'static str> {
     changed_keys([
-        ("algorithm", current.algorithm == new_config.algorithm),
-        ("groups", current.groups == new_config.groups),
-        ("shards", current.shards == new_config.shards),
-        ("node", current.node == new_config.node),
-        ("disk", has_same_disk(current, new_config)),
-        ("joins", current.joins == new_config.joins),
+        (
+            "algorithm",
+            current_config.algorithm == new_config.algorithm,
+        ),
+        ("groups", current_config.groups == new_config.groups),
+        ("shards", current_config.shards == new_config.shards),
+        ("node", current_config.node == new_config.node),
+        ("disk", has_same_disk(current_config, new_config)),
+        ("joins", current_config.joins == new_config.joins),
     ])
 }
 
 /// Whether the new file has the node's current disk ID, or none. A file from before a `--rejoin`
 /// has the old one.
-fn has_same_disk(current: &Config, new_config: &Config) -> bool {
-    let own_disk = |config: &Config| config.disks().remove(&NodeId(current.node));
-    match (own_disk(current), own_disk(new_config)) {
-        (Some(before), Some(after)) => before == after,
+fn has_same_disk(current_config: &Config, new_config: &Config) -> bool {
+    let own_disk = |config: &Config| config.disks().remove(&NodeId(current_config.node));
+    match (own_disk(current_config), own_disk(new_config)) {
+        (Some(old_disk), Some(new_disk)) => old_disk == new_disk,
         _ => true,
     }
 }
 
 /// The initial members that only one of the two files lists, with their current addresses. A node
 /// that joined later does not count, although its own file may list it.
-fn changed_initial_members(current: &Config, new_config: &Config) -> Vec<String> {
+fn changed_initial_members(current_config: &Config, new_config: &Config) -> Vec<String> {
     let initial_members_of = |config: &Config| -> BTreeSet<_> {
-        let is_initial_member =
-            |peer: &&Peer| current.joins == Joins::Founds || peer.node != current.node;
+        let is_initial_member = |peer: &&Peer| {
+            current_config.joins == Joins::Founds || peer.node != current_config.node
+        };
         let initial_members = config.peers.iter().filter(is_initial_member);
         initial_members.map(|peer| peer.node).collect()
     };
     // Include the address, which may be recorded nowhere else.
-    let describe = |node: &u16| match current.peers.iter().find(|peer| peer.node == *node) {
+    let describe = |node: &u16| match current_config.peers.iter().find(|peer| peer.node == *node) {
         Some(peer) => format!("{node} ({})", peer.address),
         None => node.to_string(),
     };
-    let changed_members = &initial_members_of(current) ^ &initial_members_of(new_config);
+    let changed_members = &initial_members_of(current_config) ^ &initial_members_of(new_config);
     changed_members.iter().map(describe).collect()
 }
 
 /// The changed keys that need a restart.
-fn restart_changes(current: &Config, new_config: &Config) -> Vec<&'static str> {
+fn restart_changes(current_config: &Config, new_config: &Config) -> Vec<&'static str> {
     changed_keys([
-        ("coordinator", current.coordinator == new_config.coordinator),
-        ("listen", current.listen == new_config.listen),
-        ("data", current.data == new_config.data),
-        ("durability", current.durability == new_config.durability),
-        ("monitor", current.monitor == new_config.monitor),
-        ("clients", current.clients == new_config.clients),
-        ("workers", current.workers == new_config.workers),
-        ("idle_poll", current.idle_poll == new_config.idle_poll),
-        ("apply_apart", current.apply_apart == new_config.apply_apart),
-        ("options", current.options == new_config.options),
-        ("link", current.link == new_config.link),
+        (
+            "coordinator",
+            current_config.coordinator == new_config.coordinator,
+        ),
+        ("listen", current_config.listen == new_config.listen),
+        ("data", current_config.data == new_config.data),
+        (
+            "durability",
+            current_config.durability == new_config.durability,
+        ),
+        ("monitor", current_config.monitor == new_config.monitor),
+        ("clients", current_config.clients == new_config.clients),
+        ("workers", current_config.workers == new_config.workers),
+        (
+            "idle_poll",
+            current_config.idle_poll == new_config.idle_poll,
+        ),
+        (
+            "apply_apart",
+            current_config.apply_apart == new_config.apply_apart,
+        ),
+        ("options", current_config.options == new_config.options),
+        ("link", current_config.link == new_config.link),
     ])
 }
 

@@ -120,9 +120,9 @@ impl<A: Runnable> Replicas<A> {
         let exits = self.replicas.iter_mut().map(|(_, replica)| replica.wait());
         let mut exits: Vec<_> = exits.map(Box::pin).collect();
         let first_exit = poll_fn(|context| {
-            let mut polled = exits.iter_mut().map(|wait| wait.as_mut().poll(context));
-            polled
-                .find(|polled| polled.is_ready())
+            let mut poll_results = exits.iter_mut().map(|wait| wait.as_mut().poll(context));
+            poll_results
+                .find(|poll_result| poll_result.is_ready())
                 .unwrap_or(Poll::Pending)
         });
         first_exit.await
@@ -164,11 +164,11 @@ fn await_later_members<A: Runnable>(config: &Config, replica: &RunningNode<A>) {
 fn host_settings<A: Runnable>(settings: Settings<A>) -> HostSettings {
     let (cluster, node) = (settings.cluster, settings.node);
     // Peer addresses are set later, once they are known.
-    let mut host = HostSettings::new(cluster, node, settings.identity, [].into());
-    host.listen = settings.listen;
-    host.durability = settings.durability;
-    host.files = settings.files;
-    host.limits = settings.limits;
-    host.link = settings.link;
-    host
+    let mut host_settings = HostSettings::new(cluster, node, settings.identity, [].into());
+    host_settings.listen = settings.listen;
+    host_settings.durability = settings.durability;
+    host_settings.files = settings.files;
+    host_settings.limits = settings.limits;
+    host_settings.link = settings.link;
+    host_settings
 }

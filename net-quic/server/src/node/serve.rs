@@ -57,10 +57,10 @@ pub(super) fn run<R: Registry, A: Runnable>(
     identity: Identity,
     options: A::Options,
     flags: &NodeFlags,
-    mut reloads: ReloadTriggers,
+    mut reload_triggers: ReloadTriggers,
 ) -> anyhow::Result<u8> {
     let runtime = config.runtime()?;
-    let server = serve::<R, A>(config, identity, options, flags, &mut reloads);
+    let server = serve::<R, A>(config, identity, options, flags, &mut reload_triggers);
     let result = runtime.block_on(boxed(server));
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     result
@@ -117,11 +117,11 @@ async fn serve<R: Registry, A: Runnable>(
             }
             // A supervisor never changes the files, and may be measuring an idle node.
             _ = identity_ticker.tick(), if config.supervisor.is_none() => {
-                reloader.identity.poll(replicas.first()).await;
+                reloader.identity_reloader.poll(replicas.first()).await;
             }
             () = requests.next() => reloader.reload::<R, A>(&replicas.all()).await,
-            stopped = replicas.wait() => {
-                stopped.context("the node has stopped")?;
+            exit_result = replicas.wait() => {
+                exit_result.context("the node has stopped")?;
                 return Ok(DONE);
             }
         }
@@ -236,9 +236,9 @@ fn build_settings<A: Runnable>(config: &Config, identity: Identity) -> anyhow::R
         link: link_control(config).map_err(refused)?,
         ..Settings::new(cluster, node, identity, members.collect())
     };
-    if let Some(clients) = config.clients {
+    if let Some(clients_max) = config.clients {
         // `init` makes one certificate for all of them.
-        (settings.limits.clients, settings.limits.clients_of_one) = (clients, clients);
+        (settings.limits.clients, settings.limits.clients_of_one) = (clients_max, clients_max);
     }
     Ok(settings)
 }

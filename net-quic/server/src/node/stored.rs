@@ -40,24 +40,27 @@ pub(crate) fn read_group_count(data_dir: &Path) -> anyhow::Result<Option<u32>> {
         read => read.with_context(|| format!("cannot read {}", file.display()))?,
     };
     let text = str::from_utf8(&bytes).unwrap_or_default();
-    let number = match text.trim_end().split_once(' ') {
+    let group_count = match text.trim_end().split_once(' ') {
         Some((first, duplicate)) if first == duplicate => first.parse().ok(),
         _ => None,
     };
-    let number = number.with_context(|| {
+    let group_count = group_count.with_context(|| {
         format!(
             "{} is damaged: it must hold the number of groups twice, such as `48 48`",
             file.display()
         )
     })?;
-    Ok(Some(number))
+    Ok(Some(group_count))
 }
 
 /// Durably stores the number of groups.
-pub(crate) fn write_group_count(data_dir: &Path, groups: u32) -> io::Result<()> {
-    let (file, text) = (group_count_path(data_dir), format!("{groups} {groups}\n"));
-    let temporary = file.with_extension("new");
-    replace_file(&RealFileSystem, &temporary, &file, text.as_bytes())
+pub(crate) fn write_group_count(data_dir: &Path, group_count: u32) -> io::Result<()> {
+    let (file, text) = (
+        group_count_path(data_dir),
+        format!("{group_count} {group_count}\n"),
+    );
+    let temporary_path = file.with_extension("new");
+    replace_file(&RealFileSystem, &temporary_path, &file, text.as_bytes())
 }
 
 /// Checks that the configured number of groups matches the data directory, which has data for the
@@ -88,9 +91,9 @@ pub(super) fn check_group_count(
     }
 }
 
-fn unexpected_group_message(config: &Config, GroupId(unexpected): GroupId) -> String {
+fn unexpected_group_message(config: &Config, GroupId(unexpected_group): GroupId) -> String {
     let (groups, data_dir) = (config.groups, config.data.display());
-    format!("groups = {groups}: {data_dir} has group {unexpected} too; {FIXED_COUNT_REASON}")
+    format!("groups = {groups}: {data_dir} has group {unexpected_group} too; {FIXED_COUNT_REASON}")
 }
 
 /// Stores the number of groups before the first one is bootstrapped. Failure is only logged: a full

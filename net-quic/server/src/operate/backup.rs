@@ -67,11 +67,13 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
                 options.nodes_down_max = usize::MAX;
                 None
             }
-            (Some((_, config)), requested) => Some(reach::select_group(config, requested)?),
-            (None, Some(requested)) => Some(GroupId(requested)),
+            (Some((_, config)), requested_group) => {
+                Some(reach::select_group(config, requested_group)?)
+            }
+            (None, Some(requested_group)) => Some(GroupId(requested_group)),
             (None, None) => {
-                let has_several = client.has_several_groups().await.map_err(refused)?;
-                (!has_several).then(GroupId::default)
+                let has_several_groups = client.has_several_groups().await.map_err(refused)?;
+                (!has_several_groups).then(GroupId::default)
             }
         };
         let Some(group) = group else {
@@ -229,15 +231,15 @@ pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
         dir.display()
     ));
     let create_result = interrupt::stoppable(|stop_requested| {
-        let mut restore = RestoreVisitor {
+        let mut visitor = RestoreVisitor {
             stop_requested,
             backup: &backup,
             dir,
             addresses: &addresses,
             result: None,
         };
-        R::named(name, &mut restore);
-        restore.result
+        R::named(name, &mut visitor);
+        visitor.result
     })?;
     drop(activity);
     let create_result = create_result.ok_or_else(|| {

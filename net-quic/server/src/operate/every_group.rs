@@ -48,26 +48,26 @@ async fn change_failed(
     anyhow::Error::new(ChangeFailed { error, reason })
 }
 
-/// Transfers one group's leadership to `to`, or to the most up-to-date node. Returns the new
+/// Transfers one group's leadership to `target`, or to the most up-to-date node. Returns the new
 /// leader.
 ///
 /// # Errors
 /// If the transfer fails, worded for an operator.
 pub(super) async fn transfer_leadership(
     client: &Client,
-    id: GroupId,
-    to: Option<NodeId>,
+    group: GroupId,
+    target: Option<NodeId>,
     timeout: Duration,
 ) -> anyhow::Result<NodeId> {
-    let group_client = client.group(id);
-    let error = match group_client.transfer_leadership(to, timeout).await {
+    let group_client = client.group(group);
+    let error = match group_client.transfer_leadership(target, timeout).await {
         Ok(leader) => return Ok(leader),
         Err(error) => error,
     };
-    let diagnosis = match (error, to) {
-        (ManageError::Impossible, Some(to)) => {
-            let memberships = client.memberships(&[id]).await.ok();
-            memberships.and_then(|memberships| leadership_obstacle(memberships.first()?, to))
+    let diagnosis = match (error, target) {
+        (ManageError::Impossible, Some(target)) => {
+            let memberships = client.memberships(&[group]).await.ok();
+            memberships.and_then(|memberships| leadership_obstacle(memberships.first()?, target))
         }
         _ => None,
     };

@@ -41,9 +41,9 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
         let members = members(&client, &statuses).await;
         Ok((statuses, members))
     })?;
-    let leaderless = leaderless_problem(statuses.values().flatten());
+    let leaderless_message = leaderless_problem(statuses.values().flatten());
     let (mut json_statuses, mut response_count, mut is_healthy) =
-        (Map::new(), 0, leaderless.is_none());
+        (Map::new(), 0, leaderless_message.is_none());
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     table.set_header([
@@ -77,8 +77,8 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
     if response_count == 0 {
         return Err(refusal("no node answers"));
     }
-    if let Some(leaderless) = leaderless {
-        crate::output::eshowln!("problem: {leaderless}");
+    if let Some(leaderless_message) = leaderless_message {
+        crate::output::eshowln!("problem: {leaderless_message}");
     }
     if flags.json {
         crate::output::showln!("{}", Value::Object(json_statuses));
@@ -183,14 +183,14 @@ async fn members(client: &Client, statuses: &BTreeMap<NodeId, StatusResult>) -> 
             .ok()
             .and_then(|status| parse_status(status)?.host);
         for group in host.into_iter().flat_map(|host| host.groups) {
-            let (hosts, leader) = (
+            let (hosts, reported_leader) = (
                 groups.entry(GroupId(group.group)).or_default(),
                 group.leader,
             );
-            hosts.leader = hosts.leader.or(leader.map(NodeId));
+            hosts.leader = hosts.leader.or(reported_leader.map(NodeId));
             if group.state == "running" {
                 hosts.replica_nodes.push(*node);
-                if leader.is_none() {
+                if reported_leader.is_none() {
                     hosts.leaderless.push(*node);
                 }
             }
@@ -205,7 +205,9 @@ async fn members(client: &Client, statuses: &BTreeMap<NodeId, StatusResult>) -> 
         let mut requests = JoinSet::new();
         for (group, mut hosts) in groups {
             let is_down = |node: &NodeId| matches!(statuses.get(node), Some(Err(_)));
-            hosts.leader = hosts.leader.filter(|leader| !is_down(leader));
+            hosts.leader = hosts
+                .leader
+                .filter(|reported_leader| !is_down(reported_leader));
             let group = client.group(group);
             requests.spawn(async move { hosts.members(&group).await });
         }
@@ -267,8 +269,8 @@ fn leaderless_problem<'a>(statuses: impl Iterator<Item = &'a Value>) -> Option<S
     match (leaderless_count, has_leader.len()) {
         (0, _) => None,
         (_, 1) => Some("no node leads".to_owned()),
-        (leaderless_count, groups) => Some(format!(
-            "no node leads {leaderless_count} of {groups} groups"
+        (leaderless_count, group_count) => Some(format!(
+            "no node leads {leaderless_count} of {group_count} groups"
         )),
     }
 }
@@ -298,8 +300,8 @@ fn table_row(status: &Value, problem: Option<String>) -> [String; 9] {
             .filter(|group| group["leader"] == status["node"]);
         format!("leads {} of {}", led_groups.count(), groups.len())
     });
-    let connected = status["connected"].as_array().map_or(0, Vec::len);
-    let days = status["certificate_expires_seconds"]
+    let connection_count = status["connected"].as_array().map_or(0, Vec::len);
+    let certificate_days_left = status["certificate_expires_seconds"]
         .as_u64()
         .unwrap_or_default()
         / (24 * 3600);
@@ -327,8 +329,8 @@ fn table_row(status: &Value, problem: Option<String>) -> [String; 9] {
         log_field("last"),
         log_field("commit"),
         log_field("applied"),
-        connected.to_string(),
-        format!("{days} days"),
+        connection_count.to_string(),
+        format!("{certificate_days_left} days"),
         problems.join("; "),
     ]
 }
@@ -369,17 +371,17 @@ mod tests {
             ),
             (None, Some(true))
         );
-        let vote = |status: Value| {
+        let votes_field = |status: Value| {
             with_votes_field(status, single_group.is_voter(NodeId(1)))["votes"].take()
         };
         let starting_node = json!({ "node": 1, "log": { "role": "follower" }, "members": null });
         assert_eq!(
-            vote(starting_node),
+            votes_field(starting_node),
             Value::Null,
             "its disk may be another one"
         );
         let host_status = json!({ "node": 1, "log": null, "groups": [] });
-        assert_eq!(vote(host_status), true);
+        assert_eq!(votes_field(host_status), true);
 
         let two_groups = Members::of(vec![members(&with_node_4), members(&without_node_4)], true);
         let problem = two_groups.problem(NodeId(4)).unwrap_or_default();
@@ -390,13 +392,13 @@ mod tests {
         assert_eq!(Members::of(vec![], false).is_voter(NodeId(4)), None);
 
         // `--rejoin` was interrupted before the second group, which still lists the lost disk.
-        let first = json!({ "node": 1, "algorithm": "raft", "members": {
+        let first_group = json!({ "node": 1, "algorithm": "raft", "members": {
             "index": 12, "voters": [{ "node": 1 }], "learners": [{ "node": 2 }],
         } });
-        let first = newest_membership([&first]).expect("it has members");
-        let mut second = members(&without_node_4);
-        second.left_out.extend([NodeId(2)]);
-        let with_rejoining_node = Members::of(vec![first, second], true);
+        let first_group = newest_membership([&first_group]).expect("it has members");
+        let mut second_group = members(&without_node_4);
+        second_group.left_out.extend([NodeId(2)]);
+        let with_rejoining_node = Members::of(vec![first_group, second_group], true);
         let problem = with_rejoining_node.problem(NodeId(2)).unwrap_or_default();
         assert!(
             problem.contains("in 2 of 2 groups") && problem.contains("--rejoin"),

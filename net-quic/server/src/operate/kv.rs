@@ -49,7 +49,9 @@ pub(crate) fn kv<R: crate::Registry>(flags: &KvFlags) -> anyhow::Result<u8> {
         KvResult::Read(Some(value)) => {
             crate::output::showln!("{}", String::from_utf8_lossy(&value))
         }
-        KvResult::Written(name) => crate::output::showln!("written as {name}"),
+        KvResult::Written(write_description) => {
+            crate::output::showln!("written as {write_description}")
+        }
     }
     Ok(DONE)
 }
@@ -152,22 +154,23 @@ mod tests {
             |error, may_have_written| operator_error(error, may_have_written).to_string();
         assert!(message_for(SessionError::Unknown, true).contains("may have been written"));
         let leaderless = SessionError::Refused(Refusal::NotLeader(None));
-        for nothing_written in [
+        for message in [
             message_for(SessionError::Unknown, false),
             message_for(leaderless, true),
         ] {
-            assert!(nothing_written.starts_with("no response in time: `inspect`"));
+            assert!(message.starts_with("no response in time: `inspect`"));
         }
     }
 
     /// One of three nodes is running, and the last node that the client tried is down.
     #[test]
     fn one_unreachable_node_is_not_reported_as_a_cluster_outage() {
-        let down = CallError::Unreachable {
+        let unreachable_error = CallError::Unreachable {
             node: NodeId(3),
             reason: "no connection in time".to_owned(),
         };
-        let message = operator_error(SessionError::Unreachable(down), false).to_string();
+        let message =
+            operator_error(SessionError::Unreachable(unreachable_error), false).to_string();
         assert!(message.starts_with("node 3 cannot be reached"), "{message}");
         assert!(message.ends_with("`inspect` shows whether a node leads"));
     }

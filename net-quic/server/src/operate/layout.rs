@@ -60,8 +60,12 @@ pub(crate) fn init<R: Registry>(flags: &FoundFlags) -> anyhow::Result<u8> {
 
 /// Removes the data directories and their disk IDs. They are created on the nodes' own machines
 /// instead.
-fn remove_data_directories(cluster: &ClusterDir, dir: &Path, nodes: usize) -> anyhow::Result<()> {
-    for node in (1..).map(NodeId).take(nodes) {
+fn remove_data_directories(
+    cluster: &ClusterDir,
+    dir: &Path,
+    node_count: usize,
+) -> anyhow::Result<()> {
+    for node in (1..).map(NodeId).take(node_count) {
         fs::remove_dir_all(cluster.data(node))?;
         config::remove_disks(&dir.join(format!("node-{node}.toml")))?;
     }
@@ -79,12 +83,17 @@ pub(super) fn socket_addresses(hosts: &[HostAddress]) -> anyhow::Result<Vec<Sock
             "--at lists {count} nodes: a cluster can have at most {max}"
         )));
     }
-    let mut seen = BTreeSet::new();
-    if let Some(duplicate) = hosts.iter().find(|host| !seen.insert(host.to_string())) {
+    let mut seen_hosts = BTreeSet::new();
+    if let Some(duplicate) = hosts
+        .iter()
+        .find(|host| !seen_hosts.insert(host.to_string()))
+    {
         return Err(refusal(format!("--at names {duplicate} twice")));
     }
-    let unresolved = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-    let addresses = hosts.iter().map(|host| host.socket().unwrap_or(unresolved));
+    let unresolved_address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+    let addresses = hosts
+        .iter()
+        .map(|host| host.socket().unwrap_or(unresolved_address));
     Ok(addresses.collect())
 }
 
@@ -99,8 +108,8 @@ pub(super) fn finish_with_groups(
     (algorithm, groups): (&str, &[GroupId]),
     hosts: &[HostAddress],
 ) -> anyhow::Result<()> {
-    let count = groups.len() as u32;
-    if !config::group_ids(count).eq(groups.iter().copied()) {
+    let group_count = groups.len() as u32;
+    if !config::group_ids(group_count).eq(groups.iter().copied()) {
         // These are the groups of a service: no value of `groups` describes them.
         crate::output::showln!(
             "{} holds a new cluster; start its nodes with your program, each with every group",
@@ -109,11 +118,11 @@ pub(super) fn finish_with_groups(
         return Ok(());
     }
     let mut settings = String::new();
-    if count > 1 {
-        settings = format!("groups = {count}\n");
+    if group_count > 1 {
+        settings = format!("groups = {group_count}\n");
         for node in (1..).map(NodeId).take(hosts.len()) {
             let data_dir = cluster.data(node);
-            let write_result = write_group_count(&data_dir, count);
+            let write_result = write_group_count(&data_dir, group_count);
             let write_result =
                 write_result.with_context(|| format!("cannot write into {}", data_dir.display()));
             write_result.map_err(refused)?;
@@ -183,9 +192,13 @@ fn write_node_files(
 fn show_start_commands(dir: &Path, hosts: &[HostAddress]) {
     crate::output::showln!("{} holds a new cluster; start its nodes:", dir.display());
     for node in 1..=hosts.len() {
-        let config = dir.join(format!("node-{node}.toml"));
-        let config = config.display().to_string();
-        crate::output::showln!("  {} node --config {}", program::name(), quoted(&config));
+        let config_path = dir.join(format!("node-{node}.toml"));
+        let config_path = config_path.display().to_string();
+        crate::output::showln!(
+            "  {} node --config {}",
+            program::name(),
+            quoted(&config_path)
+        );
     }
 }
 

@@ -39,11 +39,11 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
         let client = reach::client_to(&flags.nodes)?;
         // Only nodes of `consensus-node node` have a configuration file. A new node's files are
         // created next to it.
-        let configured = match flags.nodes.reach() {
+        let config_and_reach = match flags.nodes.reach() {
             Some(reach) => Some((Config::read(&reach.config)?, reach)),
             None => None,
         };
-        let groups = match &configured {
+        let groups = match &config_and_reach {
             Some((config, _)) => target_groups(config, flags)?,
             None => vec![reach::service_group(&client, flags.group).await?],
         };
@@ -53,12 +53,12 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
             (None, _) => "in every group".to_owned(),
         };
         let clear_marker = |node| {
-            if let Some((_, reach)) = &configured {
+            if let Some((_, reach)) = &config_and_reach {
                 newcomer::clear_attempt_marker(&reach.config, node);
             }
         };
         let action = &flags.what;
-        let message = if let (Some(host), Some((_, reach))) = (&action.add, &configured) {
+        let message = if let (Some(host), Some((_, reach))) = (&action.add, &config_and_reach) {
             newcomer::add(&client, &groups, &reach.config, host, CHANGE_TIMEOUT).await?
         } else if let Some(node) = action.promote {
             let result = promote(&client, &groups, NodeId(node)).await;
@@ -77,7 +77,7 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
                 ""
             };
             format!("node {node} is gone {log_position}{next_step}")
-        } else if let (Some(moved), Some((config, reach))) = (&action.moved, &configured) {
+        } else if let (Some(moved), Some((config, reach))) = (&action.moved, &config_and_reach) {
             let result = change_address(&client, &groups, reach, config, moved).await;
             let log_position = describe_position(result.map_err(refused)?);
             format!("node {} is at {} {log_position}", moved.node, moved.to)
@@ -171,12 +171,12 @@ fn describe_catch_up<'a>(mut statuses: impl Iterator<Item = &'a Value>, node: No
     let transfer = find(&leader["snapshots"]["sending"], "peer");
     match (transfer, find(&leader["log"]["peers"], "node")) {
         (Some(transfer), _) => {
-            let (bytes, size) = (&transfer["bytes"], &transfer["size"]);
-            format!("node {node} has received {bytes} of {size} bytes of a snapshot")
+            let (sent_bytes, snapshot_bytes) = (&transfer["bytes"], &transfer["size"]);
+            format!("node {node} has received {sent_bytes} of {snapshot_bytes} bytes of a snapshot")
         }
         (None, Some(peer)) if peer["active"] == true => {
-            let (matched, last) = (&peer["matched"], &leader["log"]["last"]);
-            format!("node {node} has {matched} of {last} entries")
+            let (matched_index, last_index) = (&peer["matched"], &leader["log"]["last"]);
+            format!("node {node} has {matched_index} of {last_index} entries")
         }
         _ => format!("node {node} does not respond to the leader"),
     }
@@ -244,7 +244,7 @@ fn is_identity_mismatch(error: &CallError) -> bool {
 fn target_groups(config: &Config, flags: &MembersFlags) -> anyhow::Result<Vec<GroupId>> {
     match (flags.group, flags.what.lead) {
         (None, None) => Ok(config.group_ids().collect()),
-        (requested, _) => Ok(vec![reach::select_group(config, requested)?]),
+        (requested_group, _) => Ok(vec![reach::select_group(config, requested_group)?]),
     }
 }
 

@@ -95,11 +95,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn nodes_that_are_down_are_waited_for_together() {
         let started_at = Instant::now();
-        let silent = |_| async {
+        let time_out = |_| async {
             sleep(STATUS_TIMEOUT).await;
             Err(CallError::Timeout)
         };
-        let responses = request_concurrently((1..=4).map(NodeId), silent).await;
+        let responses = request_concurrently((1..=4).map(NodeId), time_out).await;
         assert_eq!(responses.len(), 4);
         assert!(started_at.elapsed() < 2 * STATUS_TIMEOUT);
     }
@@ -107,12 +107,16 @@ mod tests {
     /// The last node tried may have known no leader, or none may have been reachable.
     #[test]
     fn errors_distinguish_unreachable_nodes_from_a_missing_leader() {
-        let down = || Err(CallError::Timeout);
+        let timed_out = || Err(CallError::Timeout);
         let status_with_leader =
             |leader: Option<u16>| Ok(json!({ "node": 1, "algorithm": "raft", "leader": leader }));
-        assert_eq!(missing_leader_reason(&[down(), down()]), "no node answers");
+        assert_eq!(
+            missing_leader_reason(&[timed_out(), timed_out()]),
+            "no node answers"
+        );
         assert!(
-            missing_leader_reason(&[down(), status_with_leader(None)]).starts_with("no node leads")
+            missing_leader_reason(&[timed_out(), status_with_leader(None)])
+                .starts_with("no node leads")
         );
         assert!(
             missing_leader_reason(&[Err(CallError::Denied(String::new()))])
@@ -122,7 +126,7 @@ mod tests {
             node: NodeId(1),
             reason: "certificate revoked".to_owned(),
         });
-        let message = missing_leader_reason(&[down(), rejected]);
+        let message = missing_leader_reason(&[timed_out(), rejected]);
         assert!(
             message.starts_with("no node answers (") && message.contains("revoked"),
             "{message}"

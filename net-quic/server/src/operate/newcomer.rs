@@ -67,8 +67,8 @@ pub async fn add(
                 "node {node_id} has the address {host}, and votes already"
             ));
         }
-        let add = Change::Add(member_at(*node_id, disk, host));
-        let add_result = change_groups(client, groups, &add, timeout).await;
+        let change = Change::Add(member_at(*node_id, disk, host));
+        let add_result = change_groups(client, groups, &change, timeout).await;
         let entry_index =
             add_result.map_err(|error| refusal(new_node.partial_add_message(&error)))?;
         return Ok(new_node.finish_added(groups, entry_index, config_file));
@@ -117,9 +117,9 @@ pub async fn add(
 /// Identifies an attempt by the address and each group's membership index. A later command may
 /// reuse an earlier one's files only if this is unchanged. Otherwise the node may have been a
 /// member and voted on another machine.
-fn attempt_key(host: &HostAddress, groups: &[Membership]) -> String {
+fn attempt_key(host: &HostAddress, memberships: &[Membership]) -> String {
     let mut attempt = host.to_string();
-    for group in groups {
+    for group in memberships {
         let _ = write!(attempt, " {}", group.index);
     }
     attempt
@@ -153,10 +153,10 @@ pub(super) async fn fetch_memberships(
 pub(super) fn members_at_address<'a>(
     host: &HostAddress,
     config: &Config,
-    groups: &'a [Membership],
+    memberships: &'a [Membership],
 ) -> impl Iterator<Item = (&'a NodeId, &'a MemberInfo)> {
     let listed_addresses = config.listed();
-    let members = groups.iter().flat_map(|group| &group.members);
+    let members = memberships.iter().flat_map(|group| &group.members);
     members.filter(move |(node, member_info)| {
         listed_addresses.get(*node).or(member_info.address.as_ref()) == Some(host)
     })
@@ -366,8 +366,8 @@ mod tests {
         config.preferred_leaders = vec![3, 1];
         let host = "127.0.0.1:4".parse().expect("an address");
         let text = render_config(NodeId(4), DiskId(7), &config, Path::new("."), &host);
-        let written: Config = toml::from_str(&text).expect("a valid node file");
-        assert_eq!(written.preferred_leaders, [3, 1]);
+        let rendered_config: Config = toml::from_str(&text).expect("a valid node file");
+        assert_eq!(rendered_config.preferred_leaders, [3, 1]);
     }
 
     /// Two commands may pick the same ID, and an operator may have symlinked the directory to a
@@ -381,24 +381,24 @@ mod tests {
         let authority = ClusterCa::load(&directory).expect("it was made");
         let host = "127.0.0.1:4".parse().expect("it can be reached");
         let new_node = NewNode::new(NodeId(4), &directory);
-        let make = || new_node.create_files(&authority, &config(), &directory, &host, "");
+        let create_files = || new_node.create_files(&authority, &config(), &directory, &host, "");
 
         symlink("disk/data-4", &new_node.data_dir).expect("nothing is there");
-        make().expect_err("the link's target does not exist");
+        create_files().expect_err("the link's target does not exist");
         fs::remove_file(&new_node.data_dir).expect("the link is kept");
 
-        make().expect("nothing is in its way");
-        let files = || {
+        create_files().expect("nothing is in its way");
+        let read_files = || {
             let Files {
                 certificate, key, ..
             } = &new_node.files;
             let identity = new_node.data_dir.join("identity");
             [certificate, key, &new_node.config_path, &identity].map(|file| fs::read(file).ok())
         };
-        let before = files();
-        assert!(before.iter().all(Option::is_some));
-        make().expect_err("another command was faster");
-        assert_eq!(files(), before);
+        let contents_before = read_files();
+        assert!(contents_before.iter().all(Option::is_some));
+        create_files().expect_err("another command was faster");
+        assert_eq!(read_files(), contents_before);
     }
 
     /// Regression test: the command was interrupted while waiting for a leader, and each retry used
@@ -410,7 +410,7 @@ mod tests {
         let initial_address = "127.0.0.1:1".parse().expect("it is an address");
         ClusterDir::open_or_create(&directory, &[initial_address]).expect("it is new");
         let authority = ClusterCa::load(&directory).expect("it was made");
-        let [host, other] = ["db4:4700", "db5:4700"].map(|host| host.parse().expect("a name"));
+        let [host, other_host] = ["db4:4700", "db5:4700"].map(|host| host.parse().expect("a name"));
         let members = |index: u64| {
             let status = json!({ "node": 1, "algorithm": "raft", "members": { "index": index, "voters": [{ "node": 1 }] } });
             [newest_membership([&status]).expect("it has members")]
@@ -425,7 +425,7 @@ mod tests {
             |host, index| new_node.resumable_disk(&attempt_key(host, &members(index)));
         assert_eq!(resumable_disk_for(&host, 7), Some(disk));
         assert_eq!(
-            resumable_disk_for(&other, 7),
+            resumable_disk_for(&other_host, 7),
             None,
             "another command makes it"
         );

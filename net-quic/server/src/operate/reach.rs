@@ -94,18 +94,25 @@ pub(super) fn client_with_hosts(
 ///
 /// # Errors
 /// A refusal when the nodes do not have it, or have several and none is named.
-pub(super) fn select_group(config: &Config, requested: Option<u32>) -> anyhow::Result<GroupId> {
-    let groups = config.groups;
-    match requested.map(GroupId) {
-        None if groups == 1 => Ok(GroupId::default()),
-        Some(requested) if config.group_ids().any(|configured| configured == requested) => {
-            Ok(requested)
+pub(super) fn select_group(
+    config: &Config,
+    requested_group: Option<u32>,
+) -> anyhow::Result<GroupId> {
+    let group_count = config.groups;
+    match requested_group.map(GroupId) {
+        None if group_count == 1 => Ok(GroupId::default()),
+        Some(requested_group)
+            if config
+                .group_ids()
+                .any(|configured| configured == requested_group) =>
+        {
+            Ok(requested_group)
         }
-        _ if groups == 1 => Err(refusal(
+        _ if group_count == 1 => Err(refusal(
             "--group is for nodes with several groups; these have one",
         )),
         _ => Err(refusal(format!(
-            "the nodes have groups 1 to {groups}: name one, such as --group 1"
+            "the nodes have groups 1 to {group_count}: name one, such as --group 1"
         ))),
     }
 }
@@ -116,10 +123,10 @@ pub(super) fn select_group(config: &Config, requested: Option<u32>) -> anyhow::R
 /// A refusal when they have several and none is named.
 pub(super) async fn service_group(
     client: &Client,
-    requested: Option<u32>,
+    requested_group: Option<u32>,
 ) -> anyhow::Result<GroupId> {
-    if let Some(requested) = requested {
-        return Ok(GroupId(requested));
+    if let Some(requested_group) = requested_group {
+        return Ok(GroupId(requested_group));
     }
     for node in client.nodes() {
         let Ok(status) = request_status(client, node).await else {
@@ -171,14 +178,14 @@ mod tests {
         let hosts = hosts_by_id(&addresses.expect("they can be reached"));
         let hosts: Vec<_> = hosts
             .iter()
-            .map(|(n, address)| format!("{n} {address}"))
+            .map(|(node, address)| format!("{node} {address}"))
             .collect();
         assert_eq!(hosts, ["1 db1:1", "2 db2:1", "4 db4:1"]);
     }
 
     #[test]
     fn a_result_does_not_wait_for_a_name_server() {
-        let (sender, release_rx) = mpsc::channel::<()>();
+        let (release_tx, release_rx) = mpsc::channel::<()>();
         let has_ended = Arc::new(AtomicBool::new(false));
         let ended_flag = Arc::clone(&has_ended);
         let result = run(async {
@@ -194,6 +201,6 @@ mod tests {
         });
         assert!(result.is_ok());
         assert!(!has_ended.load(SeqCst), "the command has waited for it");
-        drop(sender);
+        drop(release_tx);
     }
 }

@@ -179,8 +179,8 @@ pub(super) fn create_if_requested<A: Runnable>(
     }
     let step = format!("writing the data directories in {}", destination.display());
     let _activity = Activity::begin("recover", step);
-    let create_result = interrupt::stoppable(|stopped| {
-        let options = RecoveryOptions::default().with_cancellation(stopped);
+    let create_result = interrupt::stoppable(|stop_requested| {
+        let options = RecoveryOptions::default().with_cancellation(stop_requested);
         recovery::create_cluster::<A>(source, destination, addresses, options.without_quorum())
     });
     match create_result? {
@@ -277,26 +277,27 @@ fn report_damage(scan: &SurvivorScan, will_create: bool) -> anyhow::Result<()> {
         crate::output::showln!("{line}");
     }
     let program = crate::program::name();
-    let best = Survivor::best(&scan.survivors);
+    let best_survivor = Survivor::best(&scan.survivors);
     let snapshots = scan.snapshots.iter();
-    let newest = snapshots.max_by_key(|snapshot| snapshot.manifest().index);
-    let is_uncovered =
-        |snapshot: &&Backup| best.is_none_or(|best| !best.covers(snapshot.manifest()));
-    let newest = newest.filter(is_uncovered);
-    let remedy = newest.map(|snapshot| {
-        let (file, last) = (snapshot.file().display(), snapshot.manifest().index);
+    let newest_snapshot = snapshots.max_by_key(|snapshot| snapshot.manifest().index);
+    let is_uncovered = |snapshot: &&Backup| {
+        best_survivor.is_none_or(|best_survivor| !best_survivor.covers(snapshot.manifest()))
+    };
+    let newest_snapshot = newest_snapshot.filter(is_uncovered);
+    let remedy = newest_snapshot.map(|snapshot| {
+        let (file, last_index) = (snapshot.file().display(), snapshot.manifest().index);
         format!(
-            "the whole state at entry {last} is left in {file}: create a new cluster from it, without the later entries, with \
+            "the whole state at entry {last_index} is left in {file}: create a new cluster from it, without the later entries, with \
              `{program} restore {file} DIR --at HOST:PORT,…`, or on a backup that is newer"
         )
     });
     match remedy {
-        Some(remedy) if will_create || best.is_none() => Err(refusal(remedy)),
+        Some(remedy) if will_create || best_survivor.is_none() => Err(refusal(remedy)),
         Some(remedy) => {
             crate::output::showln!("{remedy}");
             Ok(())
         }
-        None if best.is_none() && !scan.damage.is_empty() => Err(refusal(format!(
+        None if best_survivor.is_none() && !scan.damage.is_empty() => Err(refusal(format!(
             "none of these directories has an intact state: create a new cluster from a backup, with `{program} restore`",
         ))),
         None => Ok(()),
@@ -317,11 +318,11 @@ fn report_survivors(survivors: &[Survivor]) -> anyhow::Result<()> {
         crate::output::showln!("{survivor}");
     }
     crate::output::showln!("best: {}", best.dir().display());
-    let (last, committed) = (best.last(), best.committed());
-    crate::output::showln!("kept: entries 1 to {last}, with the clients' sessions");
-    if committed < last {
+    let (last_index, commit_index) = (best.last(), best.committed());
+    crate::output::showln!("kept: entries 1 to {last_index}, with the clients' sessions");
+    if commit_index < last_index {
         crate::output::showln!(
-            "of these, the entries after {committed} may never have been acknowledged"
+            "of these, the entries after {commit_index} may never have been acknowledged"
         );
     }
     crate::output::showln!(
@@ -340,19 +341,20 @@ fn report_survivors(survivors: &[Survivor]) -> anyhow::Result<()> {
 /// The advice to restart the nodes instead, if that may work. `directories` gives each directory's node
 /// and whether it is corrupt.
 pub(super) fn restart_advice(directories: impl Iterator<Item = (NodeId, bool)>) -> Option<String> {
-    let (damaged, intact): (Vec<_>, Vec<_>) = directories.partition(|(_, is_damaged)| *is_damaged);
+    let (damaged_dirs, intact_dirs): (Vec<_>, Vec<_>) =
+        directories.partition(|(_, is_damaged)| *is_damaged);
     // Count distinct nodes: one may have a second directory that `--rejoin` moved aside.
-    let nodes: BTreeSet<_> = intact.into_iter().map(|(node, _)| node).collect();
-    let subject = match damaged.is_empty() {
+    let intact_nodes: BTreeSet<_> = intact_dirs.into_iter().map(|(node, _)| node).collect();
+    let subject = match damaged_dirs.is_empty() {
         true => "these",
         false => "the undamaged",
     };
     // The advice is conditional, because a removed node's directory and an old copy are intact too.
-    (nodes.len() > 1).then(|| {
+    (intact_nodes.len() > 1).then(|| {
         format!(
             "if {subject} {} nodes are a majority of the current members, and these are their latest \
              directories, start them instead: then nothing is lost",
-            nodes.len()
+            intact_nodes.len()
         )
     })
 }
@@ -381,16 +383,22 @@ mod tests {
     #[test]
     fn errors_never_advise_formatting_or_rejoining() {
         let message = |error: OpenError| unreadable_directory_error(error.into()).to_string();
-        let empty = tempfile::tempdir().expect("a temporary directory");
-        let dir = empty.path().join("missing");
-        let typo = message(OpenError::NotFormatted { dir });
-        assert!(typo.starts_with("there is no directory"), "{typo}");
-        let dir = empty.path().to_owned();
+        let empty_dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = empty_dir.path().join("missing");
+        let typo_message = message(OpenError::NotFormatted { dir });
+        assert!(
+            typo_message.starts_with("there is no directory"),
+            "{typo_message}"
+        );
+        let dir = empty_dir.path().to_owned();
         assert!(message(OpenError::NotFormatted { dir }).ends_with("holds no log"));
-        let lost = message(OpenError::MissingSegment {
+        let missing_segment_message = message(OpenError::MissingSegment {
             file: "1.wal".into(),
             why: "it was sealed",
         });
-        assert!(lost.ends_with("put it back"), "{lost}");
+        assert!(
+            missing_segment_message.ends_with("put it back"),
+            "{missing_segment_message}"
+        );
     }
 }

@@ -38,7 +38,7 @@ pub(super) fn scan_hosts<A: Runnable>(dirs: &[PathBuf]) -> Result<HostScan, Reco
     for dir in dirs {
         let display_path = dir.display();
         match read_group_count(dir) {
-            Ok(number) => scan.configured_groups = scan.configured_groups.max(number),
+            Ok(group_count) => scan.configured_groups = scan.configured_groups.max(group_count),
             Err(error) => scan.damage.push(one_line(&error)),
         }
         match HostSurvivor::read_damaged::<A>(dir) {
@@ -72,15 +72,16 @@ impl HostScan {
             // Rejoining is impossible without a quorum.
             showln!("{}", filter_rejoin_advice(line.clone(), false));
         }
-        let best = HostSurvivor::best(&self.hosts).map_err(refused)?;
-        let groups: Vec<_> = best.iter().map(Survivor::group).collect();
+        let best_survivors = HostSurvivor::best(&self.hosts).map_err(refused)?;
+        let groups: Vec<_> = best_survivors.iter().map(Survivor::group).collect();
         // With fewer groups, keys would be looked for in the wrong ones.
         let mut configured_groups = self.configured_groups.into_iter().flat_map(group_ids);
-        if let Some(missing) = configured_groups.find(|group| groups.binary_search(group).is_err())
+        if let Some(missing_group) =
+            configured_groups.find(|group| groups.binary_search(group).is_err())
         {
-            return Err(refused(RecoveryError::GroupLost(missing)));
+            return Err(refused(RecoveryError::GroupLost(missing_group)));
         }
-        for survivor in &best {
+        for survivor in &best_survivors {
             showln!("group {}: best: {survivor}", survivor.group());
         }
         showln!(

@@ -150,7 +150,7 @@ async fn settle(
     let transactions = transactions.with_timeout(REQUEST_TIMEOUT);
     let known_deciders = fetch_deciders(&transactions, node, transaction).await;
     // Check first, because the node would accept the decision and silently ignore it.
-    let Some(waits_for) = known_deciders.map_err(refused)? else {
+    let Some(awaited_nodes) = known_deciders.map_err(refused)? else {
         return Err(refusal(format!(
             "node {node} is not in doubt about {transaction}: without --settle this command lists \
              its in-doubt transactions"
@@ -160,7 +160,7 @@ async fn settle(
     // it.
     let response = transactions.outcome(transaction).await;
     if let Some(reason) =
-        reason_not_to_settle(settlement, &response, &waits_for, is_coordinator_lost)
+        reason_not_to_settle(settlement, &response, &awaited_nodes, is_coordinator_lost)
     {
         return Err(refusal(reason));
     }
@@ -255,17 +255,17 @@ mod tests {
             boot: Boot(1),
             sequence: 7,
         };
-        let status = |first: InDoubtListing, other: InDoubtListing| {
-            let listings = [(NodeId(2), first), (NodeId(3), other)];
+        let exit_status = |first: InDoubtListing, second: InDoubtListing| {
+            let listings = [(NodeId(2), first), (NodeId(3), second)];
             show_listings(&BTreeMap::from(listings), false).ok()
         };
         let empty = || Ok(Vec::new());
         let waits_for = |deciders: &[NodeId]| Ok(vec![(transaction, deciders.to_vec())]);
-        assert_eq!(status(empty(), waits_for(&[NodeId(1)])), Some(DONE));
-        assert_eq!(status(empty(), waits_for(&[])), Some(FAILED));
-        let silent = || Err(CallError::Timeout);
-        assert_eq!(status(empty(), silent()), Some(FAILED));
-        assert_eq!(status(silent(), silent()), None);
+        assert_eq!(exit_status(empty(), waits_for(&[NodeId(1)])), Some(DONE));
+        assert_eq!(exit_status(empty(), waits_for(&[])), Some(FAILED));
+        let timed_out = || Err(CallError::Timeout);
+        assert_eq!(exit_status(empty(), timed_out()), Some(FAILED));
+        assert_eq!(exit_status(timed_out(), timed_out()), None);
     }
 
     #[test]
@@ -309,8 +309,8 @@ mod tests {
             boot: Boot(1),
             sequence: 7,
         };
-        let waiting = describe_deciders(&[HOSTED, NodeId(3)]);
-        assert_eq!(waiting, "the replicated coordinator or node 3");
+        let description = describe_deciders(&[HOSTED, NodeId(3)]);
+        assert_eq!(description, "the replicated coordinator or node 3");
         let message = unknown_outcome_message(transaction, &CallError::Timeout);
         assert!(
             message.contains("start nodes until a majority runs"),

@@ -33,7 +33,7 @@ pub(super) fn run<R: Registry>(dir: &Path, group: Option<u32>, index: u64) -> an
     locations.retain(|location| location.group == group);
     let group_dir = match group {
         GroupId(0) => dir.to_owned(),
-        GroupId(number) => dir.join("groups").join(number.to_string()),
+        GroupId(group_number) => dir.join("groups").join(group_number.to_string()),
     };
     let bootstrap_record = Founding::read(&RealFileSystem, &group_dir).map_err(refused)?;
     let mut search = EntrySearch {
@@ -64,21 +64,21 @@ pub(super) fn run<R: Registry>(dir: &Path, group: Option<u32>, index: u64) -> an
 fn select_group(
     dir: &Path,
     locations: &[RecordPlace],
-    requested: Option<u32>,
+    requested_group: Option<u32>,
 ) -> anyhow::Result<GroupId> {
     let groups: BTreeSet<_> = locations.iter().map(|location| location.group).collect();
     let dir = dir.display();
-    match (requested.map(GroupId), groups.first()) {
-        (None, Some(first)) if groups.len() > 1 => Err(refusal(format!(
+    match (requested_group.map(GroupId), groups.first()) {
+        (None, Some(first_group)) if groups.len() > 1 => Err(refusal(format!(
             "{dir} has entries of {} groups: name one, such as --group {}",
             groups.len(),
-            first.0
+            first_group.0
         ))),
-        (None, first) => Ok(first.copied().unwrap_or_default()),
-        (Some(requested), _) if groups.contains(&requested) => Ok(requested),
-        (Some(requested), _) => Err(refusal(format!(
+        (None, first_group) => Ok(first_group.copied().unwrap_or_default()),
+        (Some(requested_group), _) if groups.contains(&requested_group) => Ok(requested_group),
+        (Some(requested_group), _) => Err(refusal(format!(
             "{dir} has no entry of group {}",
-            requested.0
+            requested_group.0
         ))),
     }
 }
@@ -189,14 +189,14 @@ fn format_entry(run: &Run, index: Index) -> Option<String> {
     };
     let length = body.len();
     let _ = writeln!(text, "client {client}  call {sequence}  {length} bytes");
-    for (line, bytes) in body[..length.min(MAX_SHOWN_BYTES)].chunks(16).enumerate() {
+    for (row, bytes) in body[..length.min(MAX_SHOWN_BYTES)].chunks(16).enumerate() {
         let hex: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let printable = |byte: &u8| match byte {
             b' '..=b'~' => char::from(*byte),
             _ => '.',
         };
-        let letters: String = bytes.iter().map(printable).collect();
-        let _ = writeln!(text, "{:08x}  {:47}  {letters}", line * 16, hex.join(" "));
+        let ascii: String = bytes.iter().map(printable).collect();
+        let _ = writeln!(text, "{:08x}  {:47}  {ascii}", row * 16, hex.join(" "));
     }
     if length > MAX_SHOWN_BYTES {
         let _ = writeln!(text, "… and {} bytes more", length - MAX_SHOWN_BYTES);
@@ -246,14 +246,14 @@ mod tests {
         let append = |term, indexes| raft::Record::Append {
             run: run(term, indexes),
         };
-        let epoch_at = |newer: &raft::Record, index| {
-            let records = [append(1, 1..=4), append(2, 5..=7), newer.clone()];
+        let epoch_at = |newer_record: &raft::Record, index| {
+            let records = [append(1, 1..=4), append(2, 5..=7), newer_record.clone()];
             find_raft_run(&records, Index(index)).map(Run::epoch)
         };
-        let other = append(3, 5..=5);
-        assert_eq!(epoch_at(&other, 7), None);
-        assert_eq!(epoch_at(&other, 5), Some(Epoch::of_term(3)));
-        assert_eq!(epoch_at(&other, 4), Some(Epoch::of_term(1)));
+        let conflicting_append = append(3, 5..=5);
+        assert_eq!(epoch_at(&conflicting_append, 7), None);
+        assert_eq!(epoch_at(&conflicting_append, 5), Some(Epoch::of_term(3)));
+        assert_eq!(epoch_at(&conflicting_append, 4), Some(Epoch::of_term(1)));
         for replacement in [snapshot(3, 100), snapshot(3, 6)] {
             assert_eq!(epoch_at(&replacement, 6), None);
         }

@@ -104,10 +104,10 @@ fn format_segment(segment: &SegmentReport) -> String {
             range.first, range.last, range.bytes
         );
     }
-    for (group, before) in &segment.released {
+    for (group, first_needed_record) in &segment.released {
         let _ = writeln!(
             text,
-            "  group {group}: records before {before} are not needed"
+            "  group {group}: records before {first_needed_record} are not needed"
         );
     }
     if let Some(defect) = &segment.flaw {

@@ -54,7 +54,7 @@ pub(super) fn encode_table_and_trailer(table: &Table) -> Vec<u8> {
 
 /// Reads and verifies the table. It has at least one row.
 pub(super) fn read_table(handle: &File, file: &Path) -> Result<Table, SnapshotError> {
-    let damaged = |offset, description| SnapshotError::Damaged {
+    let damage_error = |offset, description| SnapshotError::Damaged {
         file: file.to_owned(),
         offset,
         what: description,
@@ -66,36 +66,36 @@ pub(super) fn read_table(handle: &File, file: &Path) -> Result<Table, SnapshotEr
     };
     let length = handle.metadata().map_err(io_error("read", file))?.len();
     if length < HEADER_BYTES + TRAILER_BYTES {
-        return Err(damaged(length, "it ends early"));
+        return Err(damage_error(length, "it ends early"));
     }
     let (header, trailer_offset) = (read(0..HEADER_BYTES)?, length - TRAILER_BYTES);
     if header[..8] != MAGIC {
-        return Err(damaged(0, "it does not begin like a backup of groups"));
+        return Err(damage_error(0, "it does not begin like a backup of groups"));
     }
     let trailer = read(trailer_offset..length)?;
-    let incomplete = || damaged(trailer_offset, "its list of groups is missing or corrupt");
+    let table_error = || damage_error(trailer_offset, "its list of groups is missing or corrupt");
     let table_bytes = u64::from(u32::from_le_bytes(prefix_array(&trailer))) * ROW_BYTES;
     // Check before allocating, because in a truncated file the count is arbitrary data. The last
     // row ends where the table begins.
     let table_offset = trailer_offset.checked_sub(table_bytes);
     let table_offset =
         table_offset.filter(|position| (HEADER_BYTES..trailer_offset).contains(position));
-    let table_offset = table_offset.ok_or_else(incomplete)?;
+    let table_offset = table_offset.ok_or_else(table_error)?;
     if read(trailer_offset - 8..trailer_offset)? != table_offset.to_le_bytes() {
-        return Err(incomplete());
+        return Err(table_error());
     }
     let rows = read(table_offset..trailer_offset + 4)?;
     if checksum(&header, &rows) != trailer[4..] {
-        return Err(incomplete());
+        return Err(table_error());
     }
     // Checked after the checksum, so that corruption is not reported as a newer format.
     let version = u32::from_le_bytes(prefix_array(&header[8..]));
     if version > VERSION {
-        let (file, supported) = (file.to_owned(), VERSION);
+        let (file, supported_version) = (file.to_owned(), VERSION);
         return Err(SnapshotError::Version {
             file,
             found: version,
-            known: supported,
+            known: supported_version,
         });
     }
     let mut table = Table::new();
@@ -105,7 +105,7 @@ pub(super) fn read_table(handle: &File, file: &Path) -> Result<Table, SnapshotEr
         let start = previous.map_or(HEADER_BYTES, |(_, section)| section.end);
         let end = u64::from_le_bytes(prefix_array(&row[4..]));
         if end <= start || previous.is_some_and(|(previous, _)| *previous >= group) {
-            return Err(incomplete());
+            return Err(table_error());
         }
         table.push((group, start..end));
     }

@@ -26,8 +26,9 @@ impl Listing {
     fn from_status(status: &str) -> Option<Self> {
         let status: Value = serde_json::from_str(status).ok()?;
         if let Some(groups) = status["groups"].as_array() {
-            let id = |hosted: &Value| hosted["group"].as_u64()?.try_into().ok().map(GroupId);
-            let groups: Option<_> = groups.iter().map(id).collect();
+            let group_id_of =
+                |hosted: &Value| hosted["group"].as_u64()?.try_into().ok().map(GroupId);
+            let groups: Option<_> = groups.iter().map(group_id_of).collect();
             return groups.map(Self::Groups);
         }
         Some(match status.get("settings") {
@@ -63,14 +64,14 @@ impl Client {
     pub(super) async fn all_groups(
         &self,
         options: &BackupOptions,
-        unresponsive: &UnresponsiveNodes,
+        unresponsive_nodes: &UnresponsiveNodes,
     ) -> Result<BTreeSet<GroupId>, BackupError> {
         let (mut groups, mut failed_nodes) = (options.required_groups.clone(), Vec::new());
         for (node, listing) in self
             .fetch_listings(options.patience.min(LEADER_TIMEOUT))
             .await?
         {
-            unresponsive.record_result(node, &listing);
+            unresponsive_nodes.record_result(node, &listing);
             match listing {
                 Ok(Listing::Groups(node_groups)) => groups.extend(node_groups),
                 Ok(Listing::Shards) => return Err(BackupError::HasShards),
@@ -93,7 +94,11 @@ impl Client {
         let mut listings = Listings::new();
         loop {
             // A response may tell the client about further nodes.
-            let is_new = |node: &NodeId| listings.iter().all(|(queried, _)| queried != node);
+            let is_new = |node: &NodeId| {
+                listings
+                    .iter()
+                    .all(|(queried_node, _)| queried_node != node)
+            };
             let nodes: Vec<_> = self.nodes().filter(is_new).collect();
             if !nodes.is_empty() {
                 let fetch_listing = async |node| (node, self.fetch_listing(node).await);
@@ -136,13 +141,17 @@ mod tests {
     fn a_status_that_may_hide_groups_is_not_a_list() {
         let groups =
             |ids: &[u32]| Some(Listing::Groups(ids.iter().copied().map(GroupId).collect()));
-        let host = r#"{ "groups": [{ "group": 0 }, { "group": 9, "state": "stopped" }] }"#;
-        assert_eq!(Listing::from_status(host), groups(&[0, 9]));
+        let host_status = r#"{ "groups": [{ "group": 0 }, { "group": 9, "state": "stopped" }] }"#;
+        assert_eq!(Listing::from_status(host_status), groups(&[0, 9]));
         assert_eq!(Listing::from_status(r#"{ "settings": {} }"#), groups(&[0]));
         let old_release = Listing::from_status(r#"{ "version": "0.1.1" }"#);
         assert_eq!(old_release, Some(Listing::GroupZeroOrMore));
-        for invalid in ["", r#"{ "groups": [{ "group": 1 }, {}] }"#] {
-            assert_eq!(Listing::from_status(invalid), None, "{invalid}");
+        for invalid_status in ["", r#"{ "groups": [{ "group": 1 }, {}] }"#] {
+            assert_eq!(
+                Listing::from_status(invalid_status),
+                None,
+                "{invalid_status}"
+            );
         }
     }
 }

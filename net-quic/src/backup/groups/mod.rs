@@ -54,8 +54,8 @@ impl GroupsBackup {
     }
 
     fn new(file: &Path, groups: BTreeMap<GroupId, Backup>) -> Self {
-        let first = groups.values().next().expect("a backup has a group");
-        let cluster = first.cluster();
+        let first_backup = groups.values().next().expect("a backup has a group");
+        let cluster = first_backup.cluster();
         let relocate = |(group, backup): (_, Backup)| (group, backup.moved_to(file));
         Self {
             file: file.to_owned(),
@@ -113,22 +113,29 @@ impl Client {
         options: &BackupOptions,
         progress: Observer<'_>,
     ) -> Result<GroupsBackup, BackupError> {
-        let (target, unresponsive) = (AsyncTarget::create(file)?, UnresponsiveNodes::default());
+        let (target, unresponsive_nodes) =
+            (AsyncTarget::create(file)?, UnresponsiveNodes::default());
         progress(BackupProgress::ListingGroups);
-        let group_ids = self.all_groups(options, &unresponsive).await?;
-        let mut start = target.write(format::encode_header().into()).await?;
+        let group_ids = self.all_groups(options, &unresponsive_nodes).await?;
+        let mut start_offset = target.write(format::encode_header().into()).await?;
         let (mut table, mut groups, total) = (Vec::new(), BTreeMap::new(), group_ids.len());
         for (done, group) in group_ids.into_iter().enumerate() {
             progress(BackupProgress::Group { group, done, total });
             let client = self.group(group);
-            let copy = client.copy_group(&target, start, options, progress, &unresponsive);
-            let (backup, end) = copy.await.map_err(|error| BackupError::Group {
+            let copy = client.copy_group(
+                &target,
+                start_offset,
+                options,
+                progress,
+                &unresponsive_nodes,
+            );
+            let (backup, end_offset) = copy.await.map_err(|error| BackupError::Group {
                 group,
                 source: Box::new(error),
             })?;
-            table.push((group, start..end));
+            table.push((group, start_offset..end_offset));
             groups.insert(group, backup);
-            start = end;
+            start_offset = end_offset;
         }
         let publish = target.run_blocking(move |target| {
             target.write(&format::encode_table_and_trailer(&table))?;

@@ -38,11 +38,11 @@ pub(super) struct Writer(Context);
 
 impl Writer {
     /// Returns the writer and the file header.
-    pub(super) fn begin(cluster: ClusterId, shards: u32) -> (Self, Vec<u8>) {
+    pub(super) fn begin(cluster: ClusterId, shard_count: u32) -> (Self, Vec<u8>) {
         let mut writer = Self(Context::new(&SHA256));
         let mut bytes = [&MAGIC[..], &VERSION.to_le_bytes()].concat();
         writer.0.update(&bytes);
-        let header = [&cluster.0.to_le_bytes()[..], &shards.to_le_bytes()].concat();
+        let header = [&cluster.0.to_le_bytes()[..], &shard_count.to_le_bytes()].concat();
         bytes.extend(writer.encode_frame(&header));
         (writer, bytes)
     }
@@ -96,18 +96,20 @@ impl Reader {
         // newer format.
         let header = reader.read_frame()?;
         if version > VERSION {
-            let (file, supported) = (reader.path, VERSION);
+            let (file, supported_version) = (reader.path, VERSION);
             return Err(SnapshotError::Version {
                 file,
                 found: version,
-                known: supported,
+                known: supported_version,
             });
         }
         let fields = header.split_first_chunk();
-        let fields = fields.and_then(|(cluster, shards)| Some((*cluster, shards.try_into().ok()?)));
-        let (cluster, shards) = fields.ok_or_else(|| reader.damage_error(0, "it has no header"))?;
+        let fields = fields
+            .and_then(|(cluster, shard_count)| Some((*cluster, shard_count.try_into().ok()?)));
+        let (cluster, shard_count) =
+            fields.ok_or_else(|| reader.damage_error(0, "it has no header"))?;
         let cluster = ClusterId(u128::from_le_bytes(cluster));
-        Ok((reader, cluster, u32::from_le_bytes(shards)))
+        Ok((reader, cluster, u32::from_le_bytes(shard_count)))
     }
 
     /// Returns the next page, or `None` at the end marker, which must be the end of the file.
@@ -147,8 +149,8 @@ impl Reader {
         let frame_offset = self.offset;
         let length = self.read_u32()?;
         let body = self.read_bytes(length as usize)?;
-        let expected = self.checksum();
-        match self.read_bytes(CHECKSUM_BYTES)? == expected {
+        let expected_checksum = self.checksum();
+        match self.read_bytes(CHECKSUM_BYTES)? == expected_checksum {
             true => Ok(body),
             false => Err(self.damage_error(frame_offset, "a checksum does not match")),
         }
@@ -167,8 +169,8 @@ impl Reader {
             return Err(self.damage_error(self.offset, "it ends early"));
         }
         let mut bytes = vec![0; count];
-        let read = self.file.read_exact_at(&mut bytes, self.offset);
-        read.map_err(io_error("read", &self.path))?;
+        let read_result = self.file.read_exact_at(&mut bytes, self.offset);
+        read_result.map_err(io_error("read", &self.path))?;
         self.digest.update(&bytes);
         self.offset += count as u64;
         Ok(bytes)
@@ -198,9 +200,9 @@ mod tests {
         let path = directory.path().join("shards.backup");
         std::fs::write(&path, bytes).expect("there is room");
         let file = File::open(&path).expect("it was written");
-        let (mut reader, cluster, shards) = Reader::begin(file, &path)?;
+        let (mut reader, cluster, shard_count) = Reader::begin(file, &path)?;
         let pages = std::iter::from_fn(|| reader.read_page().transpose());
-        Ok((cluster, shards, pages.collect::<Result<_, _>>()?))
+        Ok((cluster, shard_count, pages.collect::<Result<_, _>>()?))
     }
 
     #[test]

@@ -72,16 +72,16 @@ impl ShardBackup {
     }
 
     fn verify_open(handle: File, file: &Path) -> Result<Self, SnapshotError> {
-        let (mut reader, cluster, shards) = Reader::begin(handle, file)?;
-        let mut keys = 0;
+        let (mut reader, cluster, shard_count) = Reader::begin(handle, file)?;
+        let mut key_count = 0;
         while let Some(page) = reader.read_page()? {
-            keys += count_live_keys(&page);
+            key_count += count_live_keys(&page);
         }
         Ok(Self {
             file: file.to_owned(),
             cluster,
-            shards,
-            keys,
+            shards: shard_count,
+            keys: key_count,
             bytes: reader.length(),
             checksum: reader.checksum(),
         })
@@ -156,24 +156,25 @@ impl<'a> CutReader<'a> {
         })
     }
 
-    /// Reads about `bytes` bytes from the next shard. `None` once all shards are exhausted.
+    /// Reads about `page_bytes` bytes from the next shard. `None` once all shards are exhausted.
     async fn next_page(
         &mut self,
-        bytes: u32,
+        page_bytes: u32,
         timeout: Duration,
     ) -> Result<Option<Page>, BackupError> {
-        while let Some((shard, after)) = self.remaining_shards.pop_front() {
+        while let Some((shard, after_key)) = self.remaining_shards.pop_front() {
             let scan = Operation::Scan {
                 cut: self.cut,
                 shard,
-                after,
-                bytes,
+                after: after_key,
+                bytes: page_bytes,
             };
             let Outcome::Page { items } = self.client.call_shards(&scan, timeout).await? else {
                 return Err(BackupError::NoShards);
             };
-            if let Some((last, _)) = items.last() {
-                self.remaining_shards.push_back((shard, Some(last.clone())));
+            if let Some((last_key, _)) = items.last() {
+                self.remaining_shards
+                    .push_back((shard, Some(last_key.clone())));
                 let page = items.into_iter().map(|(key, item)| (key, item.value));
                 return Ok(Some(page.collect()));
             }
@@ -247,17 +248,19 @@ impl Client {
         observer: Observer<'_>,
     ) -> Result<AsyncTarget, BackupError> {
         let target = AsyncTarget::create(file)?;
-        let mut scan = CutReader::begin(self, options.patience).await?;
-        let (mut writer, header) = Writer::begin(self.cluster(), scan.shards);
+        let mut cut_reader = CutReader::begin(self, options.patience).await?;
+        let (mut writer, header) = Writer::begin(self.cluster(), cut_reader.shards);
         target.write(header.into()).await?;
         // Size the pages so that one round over all shards takes at most a second at any rate
         // limit.
-        let bytes_per_shard = options.bytes_per_second / u64::from(scan.shards.max(1));
+        let bytes_per_shard = options.bytes_per_second / u64::from(cut_reader.shards.max(1));
         let (page_bytes, started_at) = (bytes_per_shard.min(PAGE_BYTES) as u32, Instant::now());
-        while let Some(page) = scan.next_page(page_bytes, options.patience).await? {
-            let bytes = target.write(writer.encode_page(&page).into()).await?;
-            observer(BackupProgress::CopyingShards { bytes });
-            throttle(started_at, bytes, options).await;
+        while let Some(page) = cut_reader.next_page(page_bytes, options.patience).await? {
+            let written_bytes = target.write(writer.encode_page(&page).into()).await?;
+            observer(BackupProgress::CopyingShards {
+                bytes: written_bytes,
+            });
+            throttle(started_at, written_bytes, options).await;
         }
         target.write(writer.finish().into()).await?;
         Ok(target)

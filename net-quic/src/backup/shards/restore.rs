@@ -66,8 +66,8 @@ struct ShardLoader<'a> {
 impl ShardLoader<'_> {
     /// Writes all pages. Each transaction touches a single shard, so it is a single command in that
     /// shard's group.
-    async fn write_all(&mut self, mut reader: Reader, shards: u16) -> Result<Reader, String> {
-        let mut batches: Vec<Batch> = (0..shards.max(1)).map(|_| Batch::default()).collect();
+    async fn write_all(&mut self, mut reader: Reader, shard_count: u16) -> Result<Reader, String> {
+        let mut batches: Vec<Batch> = (0..shard_count.max(1)).map(|_| Batch::default()).collect();
         loop {
             let page;
             (page, reader) = blocking(move || (reader.read_page(), reader)).await;
@@ -75,7 +75,7 @@ impl ShardLoader<'_> {
                 break;
             };
             for (key, value) in page {
-                let batch = &mut batches[usize::from(shard_of(&key, shards).0 - 1)];
+                let batch = &mut batches[usize::from(shard_of(&key, shard_count).0 - 1)];
                 // 24 bytes allow for the key's lock and the length prefixes.
                 let bytes = 24 + key.len() + value.as_ref().map_or(0, |value| value.len());
                 if batch.bytes + bytes > BATCH_BYTES {
@@ -147,20 +147,23 @@ impl Client {
         let (reader, ..) = open_reader.await.map_err(BackupError::from)?;
         self.require_shards().await?;
         let read_first_page = || async {
-            let mut scan = CutReader::begin(self, LEADER_TIMEOUT).await?;
-            Ok((scan.next_page(0, LEADER_TIMEOUT).await?, scan.shards))
+            let mut cut_reader = CutReader::begin(self, LEADER_TIMEOUT).await?;
+            Ok((
+                cut_reader.next_page(0, LEADER_TIMEOUT).await?,
+                cut_reader.shards,
+            ))
         };
-        let (None, shards) = retry_lost_cuts(&|_| {}, read_first_page).await? else {
+        let (None, shard_count) = retry_lost_cuts(&|_| {}, read_first_page).await? else {
             return Err(RestoreError::NotEmpty);
         };
-        let shards = u16::try_from(shards).map_err(|_| BackupError::NoShards)?;
+        let shard_count = u16::try_from(shard_count).map_err(|_| BackupError::NoShards)?;
         let session = self.session(WRITE_TIMEOUT).await;
         let mut loader = ShardLoader {
             session: session.map_err(|_| BackupError::ShardsUnled)?,
             keys_written: 0,
             progress: &mut progress,
         };
-        let reason = match loader.write_all(reader, shards).await {
+        let reason = match loader.write_all(reader, shard_count).await {
             Ok(reader) if reader.checksum() == backup.checksum => return Ok(()),
             Ok(reader) => reader
                 .damage_error(0, "it is not the file that was verified")

@@ -68,10 +68,10 @@ impl Gateway for FixedResponse {
 #[tokio::test]
 async fn nodes_that_are_cut_off_do_not_keep_a_client_from_the_majority() {
     let success = Answer::Done(Bytes::new());
-    let hint = |node: Option<u16>| Answer::Refused(Refusal::NotLeader(node.map(NodeId)));
+    let redirect_to = |node: Option<u16>| Answer::Refused(Refusal::NotLeader(node.map(NodeId)));
     for is_old_leader_up in [true, false] {
         let (mut nodes, client) = start_nodes(5);
-        let responses = [None, Some(1), Some(1), Some(5)].map(hint);
+        let responses = [None, Some(1), Some(1), Some(5)].map(redirect_to);
         for (node, response) in nodes
             .iter()
             .zip(responses.into_iter().chain([success.clone()]))
@@ -107,14 +107,14 @@ async fn callers_that_give_up_early_do_not_keep_the_client_at_a_silent_node() {
 async fn a_client_learns_the_next_leader_from_a_restarted_node() {
     let ca = ClusterCa::generate(CLUSTER).unwrap();
     let identity = ca.issue(Role::Node(NodeId(1))).unwrap();
-    let killed = bind(1, identity.clone());
-    killed.serve(HungGateway, String::new);
-    let silent = bind(2, ca.issue(Role::Node(NodeId(2))).unwrap());
-    silent.serve(HungGateway, String::new);
-    let (address_tx, address_rx) = watch::channel(killed.local_address().unwrap());
+    let killed_node = bind(1, identity.clone());
+    killed_node.serve(HungGateway, String::new);
+    let silent_node = bind(2, ca.issue(Role::Node(NodeId(2))).unwrap());
+    silent_node.serve(HungGateway, String::new);
+    let (address_tx, address_rx) = watch::channel(killed_node.local_address().unwrap());
     let addresses = [
         (NodeId(1), start_udp_proxy(address_rx).await),
-        (NodeId(2), silent.local_address().unwrap()),
+        (NodeId(2), silent_node.local_address().unwrap()),
     ];
     let client_identity = ca.issue(Role::Client).unwrap();
     let client = Client::connect(addresses.into(), &client_identity, Limits::default(), None);
@@ -123,12 +123,12 @@ async fn a_client_learns_the_next_leader_from_a_restarted_node() {
         client.inspect(NodeId(node), TIMEOUT).await.unwrap();
     }
 
-    let restarted = bind(1, identity);
+    let restarted_node = bind(1, identity);
     let (protocol, options) = Default::default();
     let leader = runtime::cluster::<Raft>(1, &protocol, &options).unwrap();
-    restarted.serve(HungGateway, String::new);
-    restarted.follow_leader(leader[0].watch().led());
-    address_tx.send_replace(restarted.local_address().unwrap());
+    restarted_node.serve(HungGateway, String::new);
+    restarted_node.follow_leader(leader[0].watch().led());
+    address_tx.send_replace(restarted_node.local_address().unwrap());
     client.leader.prefer(NodeId(2));
     let (from, to) = (NodeId(2), NodeId(1));
     let leader_changed = CallError::LeaderChanged { from, to };

@@ -45,7 +45,7 @@ pub(super) struct PeerDisks {
     /// Serializes writes to the directory.
     write_lock: Mutex<()>,
     /// The arguments of [`persist`](Self::persist) whose last write failed.
-    unsaved: Mutex<BTreeSet<Option<GroupId>>>,
+    unsaved_groups: Mutex<BTreeSet<Option<GroupId>>>,
 }
 
 #[derive(Default)]
@@ -81,17 +81,17 @@ pub(super) fn warn_save_failed(error: &StartError) {
 }
 
 impl PeerDisks {
-    /// Loads the recorded disks from the directory `groups`.
+    /// Loads the recorded disks from the directory `groups_dir`.
     ///
     /// # Errors
     /// If a file cannot be read.
-    pub(super) fn read(groups: &DataDirectory) -> Result<Self, StartError> {
-        let directory = groups.peer_disks_directory();
+    pub(super) fn read(groups_dir: &DataDirectory) -> Result<Self, StartError> {
+        let directory = groups_dir.peer_disks_directory();
         let first_disks_record = Founding::read(&*directory.files, &directory.dir)?;
         let first_disks = first_disks_record.unwrap_or_default().disks;
         let group_records = directory.read_subdirectory_records()?.into_iter();
         let bootstrap_disks = group_records
-            .map(|(group, file)| (group, file.disks))
+            .map(|(group, record)| (group, record.disks))
             .collect();
         Ok(Self {
             directory: Some(directory),
@@ -134,19 +134,23 @@ impl PeerDisks {
         }
         let has_changed = state.first_disks.len() > previous_count;
         drop(state);
-        let mut to_save = self.unsaved().clone();
-        to_save.extend(has_changed.then_some(None));
-        to_save.extend(resolved_groups.into_iter().map(Some));
-        to_save.into_iter().for_each(|group| self.persist(group));
+        let mut groups_to_save = self.unsaved_groups().clone();
+        groups_to_save.extend(has_changed.then_some(None));
+        groups_to_save.extend(resolved_groups.into_iter().map(Some));
+        groups_to_save
+            .into_iter()
+            .for_each(|group| self.persist(group));
     }
 
-    fn unsaved(&self) -> MutexGuard<'_, BTreeSet<Option<GroupId>>> {
-        self.unsaved.lock().unwrap_or_else(PoisonError::into_inner)
+    fn unsaved_groups(&self) -> MutexGuard<'_, BTreeSet<Option<GroupId>>> {
+        self.unsaved_groups
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether a write has failed. The next [`record_disks`](Self::record_disks) retries it.
     pub(super) fn has_unsaved(&self) -> bool {
-        !self.unsaved().is_empty()
+        !self.unsaved_groups().is_empty()
     }
 
     /// Persists the bootstrap disks of `group`, or with `None` each peer's first disk. Blocks on
@@ -182,8 +186,8 @@ impl PeerDisks {
             write(&bootstrap_record, &directory)
         };
         match try_write() {
-            Ok(()) => drop(self.unsaved().remove(&group)),
-            Err(error) if self.unsaved().insert(group) => warn_save_failed(&error),
+            Ok(()) => drop(self.unsaved_groups().remove(&group)),
+            Err(error) if self.unsaved_groups().insert(group) => warn_save_failed(&error),
             Err(_) => {}
         }
     }
@@ -275,8 +279,8 @@ mod tests {
         DataDirectory { files, dir }
     }
 
-    fn read(groups: &DataDirectory) -> Arc<PeerDisks> {
-        Arc::new(PeerDisks::read(groups).unwrap())
+    fn read(groups_dir: &DataDirectory) -> Arc<PeerDisks> {
+        Arc::new(PeerDisks::read(groups_dir).unwrap())
     }
 
     /// Connects node 3 with `disk`.
@@ -345,19 +349,19 @@ mod tests {
         let mut peer_disks = PeerDisks::default();
         peer_disks.set_configured_disks(&OLD_DISK.map(|disk| (NODE_3, disk)).into_iter().collect());
         let initial_disks = peer_disks.disks_for_bootstrap([NODE_3].into_iter(), |_| None);
-        let restarted = Arc::new(PeerDisks::default());
-        restarted.register_group(GroupId(1), initial_disks, |_| None);
-        connect(&restarted, NEW_DISK);
-        assert_eq!(accepted_disks(&restarted, 1), [true, false]);
+        let restarted_peer_disks = Arc::new(PeerDisks::default());
+        restarted_peer_disks.register_group(GroupId(1), initial_disks, |_| None);
+        connect(&restarted_peer_disks, NEW_DISK);
+        assert_eq!(accepted_disks(&restarted_peer_disks, 1), [true, false]);
     }
 
     /// The disk may have been replaced while the node was offline.
     #[test]
     fn a_member_offline_at_bootstrap_has_the_disk_with_which_it_returns() {
         for returning_disk in [OLD_DISK, NEW_DISK] {
-            let temp = TempDir::new().unwrap();
-            let groups = directory(&temp);
-            let peer_disks = read(&groups);
+            let temp_dir = TempDir::new().unwrap();
+            let groups_dir = directory(&temp_dir);
+            let peer_disks = read(&groups_dir);
             connect(&peer_disks, OLD_DISK);
             bootstrap(&peer_disks, 1, None);
             assert_eq!(accepted_disks(&peer_disks, 1), [true, true]);
@@ -366,7 +370,7 @@ mod tests {
             assert_eq!(accepted_disks(&peer_disks, 1), [true, true]);
             connect(&peer_disks, returning_disk);
             // After a restart of the replica, and of the host.
-            for peer_disks in [Arc::clone(&peer_disks), read(&groups)] {
+            for peer_disks in [Arc::clone(&peer_disks), read(&groups_dir)] {
                 connect(&peer_disks, NEW_DISK);
                 // The group's own file still has the placeholder.
                 peer_disks
@@ -381,17 +385,17 @@ mod tests {
 
     #[test]
     fn the_disk_of_a_member_that_returns_before_the_group_starts_is_recorded() {
-        let temp = TempDir::new().unwrap();
-        let groups = directory(&temp);
+        let temp_dir = TempDir::new().unwrap();
+        let groups_dir = directory(&temp_dir);
         let start_group = |peer_disks: &PeerDisks, connected_disk: Option<DiskId>| {
             peer_disks.register_group(GroupId(1), [(NODE_3, UNKNOWN_DISK)].into(), |_| {
                 connected_disk
             })
         };
-        let peer_disks = read(&groups);
+        let peer_disks = read(&groups_dir);
         assert!(start_group(&peer_disks, OLD_DISK));
         peer_disks.persist(Some(GroupId(1)));
-        let peer_disks = read(&groups);
+        let peer_disks = read(&groups_dir);
         assert!(!start_group(&peer_disks, NEW_DISK), "it is known");
         assert_eq!(accepted_disks(&peer_disks, 1), [true, false]);
     }

@@ -158,14 +158,15 @@ impl GroupTable {
 
     pub(super) fn list(&self) -> Vec<HostedGroup> {
         let entries = self.lock();
-        let used = entries.iter().filter(|(_, entry)| entry.is_used());
-        used.map(|(group, entry)| HostedGroup {
-            group: *group,
-            state: entry.state.clone(),
-            protocol: entry.protocol.clone(),
-            founders: entry.initial_members.clone(),
-        })
-        .collect()
+        let used_entries = entries.iter().filter(|(_, entry)| entry.is_used());
+        used_entries
+            .map(|(group, entry)| HostedGroup {
+                group: *group,
+                state: entry.state.clone(),
+                protocol: entry.protocol.clone(),
+                founders: entry.initial_members.clone(),
+            })
+            .collect()
     }
 
     /// Updates the entry of one group, and wakes the tasks in [`wait_until`](Self::wait_until).
@@ -202,22 +203,22 @@ impl GroupTable {
     /// Where each running replica publishes its status and its counters.
     pub(super) fn watches(&self) -> SortedMap<GroupId, Watch> {
         let entries = self.lock();
-        let running = entries.iter().filter_map(|(group, entry)| {
+        let watches = entries.iter().filter_map(|(group, entry)| {
             let control = entry.control.as_ref()?;
             Some((*group, control.watch.clone()))
         });
-        running.collect()
+        watches.collect()
     }
 
     /// The status source of each running replica.
     #[cfg(feature = "monitor")]
     pub(super) fn status_sources(&self) -> SortedMap<GroupId, Arc<StatusSource>> {
         let entries = self.lock();
-        let running = entries.iter().filter_map(|(group, entry)| {
+        let status_sources = entries.iter().filter_map(|(group, entry)| {
             let control = entry.control.as_ref()?;
             Some((*group, Arc::clone(&control.status_source)))
         });
-        running.collect()
+        status_sources.collect()
     }
 
     /// Waits until `condition` holds.
@@ -243,16 +244,17 @@ impl GroupTable {
     /// The stopped groups whose records can be copied, each with a lower bound on their size.
     pub(super) fn copyable_groups(&self) -> Vec<(GroupId, usize)> {
         let entries = self.lock();
-        let stopped = entries.iter().filter(|(_, entry)| entry.is_stopped());
-        let stopped = stopped.filter_map(|(group, entry)| Some((*group, entry.record_bytes_min?)));
-        stopped.collect()
+        let stopped_groups = entries.iter().filter(|(_, entry)| entry.is_stopped());
+        let stopped_groups =
+            stopped_groups.filter_map(|(group, entry)| Some((*group, entry.record_bytes_min?)));
+        stopped_groups.collect()
     }
 
     /// The stopped groups whose copy is in its write phase.
     pub(super) fn groups_being_written(&self) -> Vec<GroupId> {
         let entries = self.lock();
-        let written = entries.iter().filter(|(_, entry)| entry.is_being_written);
-        written.map(|(group, _)| *group).collect()
+        let entries_being_written = entries.iter().filter(|(_, entry)| entry.is_being_written);
+        entries_being_written.map(|(group, _)| *group).collect()
     }
 }
 
@@ -351,14 +353,14 @@ mod tests {
     #[test]
     fn shutdown_does_not_wait_for_copies_in_the_read_phase() {
         let groups = Arc::new(GroupTable::new(BTreeMap::new()));
-        let [first, second] =
+        let [first_guard, second_guard] =
             [1, 2].map(|group| CopyGuard::begin(&groups, GroupId(group)).expect("it is free"));
-        assert!(first.begin_write());
+        assert!(first_guard.begin_write());
         groups.close();
-        assert!(!second.begin_write());
+        assert!(!second_guard.begin_write());
         assert_eq!(groups.groups_being_written(), [GroupId(1)]);
         assert!(CopyGuard::begin(&groups, GroupId(3)).is_none());
-        drop((first, second));
+        drop((first_guard, second_guard));
         assert_eq!(groups.groups_being_written(), []);
     }
 }

@@ -158,19 +158,22 @@ impl ReplicaIdentity {
     pub(super) fn follow_membership(
         &self,
         rosters: Option<watch::Receiver<Arc<[Roster]>>>,
-        group: watch::Receiver<Option<Arc<Group>>>,
+        membership: watch::Receiver<Option<Arc<Group>>>,
     ) {
         // A replica starts once.
-        let _ = (self.membership_source)
-            .set(rosters.map_or(MembershipSource::Service(group), MembershipSource::Rosters));
+        let _ = (self.membership_source).set(rosters.map_or(
+            MembershipSource::Service(membership),
+            MembershipSource::Rosters,
+        ));
     }
 
     fn with_rosters<T>(&self, read: impl FnOnce(Option<&[Roster]>) -> T) -> T {
         match self.membership_source.get() {
             Some(MembershipSource::Rosters(rosters)) => read(Some(&rosters.borrow())),
-            Some(MembershipSource::Service(group)) => {
-                let roster = |group: &Group| [Roster::of_group(group, self.node, self.own_disk)];
-                let rosters = group.borrow().as_deref().map(roster);
+            Some(MembershipSource::Service(membership)) => {
+                let roster =
+                    |membership: &Group| [Roster::of_group(membership, self.node, self.own_disk)];
+                let rosters = membership.borrow().as_deref().map(roster);
                 read(rosters.as_ref().map(|rosters| &rosters[..]))
             }
             None => read(None),
@@ -192,12 +195,12 @@ impl ReplicaIdentity {
 
     /// The replica for which a message to `node` is meant.
     fn receiver_identity(&self, node: NodeId) -> CompactIdentity {
-        let Some((listed_disk, committed)) = self.listed_identity(node) else {
+        let Some((listed_disk, commit_index)) = self.listed_identity(node) else {
             return CompactIdentity::UNNAMED;
         };
         // A replica that was added after this roster would reject the outdated identity in it.
         let is_later =
-            |claim: &Claim| claim.disk != listed_disk && claim.standing.listed_at() > committed;
+            |claim: &Claim| claim.disk != listed_disk && claim.standing.listed_at() > commit_index;
         match locked(&self.accepted_claims)
             .get(&node)
             .is_some_and(is_later)
@@ -216,18 +219,18 @@ impl ReplicaIdentity {
         }
     }
 
-    /// Whether a message that is meant for `to` is for this replica.
-    fn is_addressed_to_self(&self, to: CompactIdentity) -> bool {
+    /// Whether a message that is meant for `receiver` is for this replica.
+    fn is_addressed_to_self(&self, receiver: CompactIdentity) -> bool {
         // The sender would count this replica as a member whose disk ID it does not know.
         let is_admitted_as_unnamed =
             || admit(None, self.node, &self.claim(), PeerHistory::default()).is_ok();
-        let disk =
+        let base_identity =
             CompactIdentity::from_identity(identity(self.own_disk.id(), self.removed_through));
-        if to == CompactIdentity::UNNAMED {
+        if receiver == CompactIdentity::UNNAMED {
             return self.own_disk.is_initial() || is_admitted_as_unnamed();
         }
-        to.device_hash == disk.device_hash
-            && match (to.low_bits ^ disk.low_bits).cmp(&self.removed_through.0) {
+        receiver.device_hash == base_identity.device_hash
+            && match (receiver.low_bits ^ base_identity.low_bits).cmp(&self.removed_through.0) {
                 Ordering::Less => is_admitted_as_unnamed(),
                 Ordering::Equal => true,
                 Ordering::Greater => false,
@@ -236,17 +239,17 @@ impl ReplicaIdentity {
 
     fn check_claim(&self, node: NodeId, claim: &Claim) -> Result<(), Rejection> {
         let mut accepted_claims = locked(&self.accepted_claims);
-        let previous = accepted_claims.get(&node);
-        let history = PeerHistory::new(self.disks.bootstrap_disk(node), previous);
+        let previous_claim = accepted_claims.get(&node);
+        let history = PeerHistory::new(self.disks.bootstrap_disk(node), previous_claim);
         self.with_rosters(|rosters| admit(rosters, node, claim, history))?;
-        if previous != Some(claim) {
+        if previous_claim != Some(claim) {
             accepted_claims.insert(node, claim.clone());
         }
         Ok(())
     }
 
     /// Whether this replica accepts a message from `node`.
-    fn accepts(&self, node: NodeId, to: CompactIdentity, sender: SenderClaim) -> bool {
+    fn accepts(&self, node: NodeId, receiver: CompactIdentity, sender: SenderClaim) -> bool {
         // Before the checks, because a group that has readmitted this node once addresses its
         // messages to that earlier disk.
         if sender.listed_at > Index::ZERO && !self.has_seen_growth.swap(true, Relaxed) {
@@ -254,7 +257,7 @@ impl ReplicaIdentity {
                 .growth
                 .observe(self.disks.group, sender.listed_at);
         }
-        if !self.is_addressed_to_self(to) {
+        if !self.is_addressed_to_self(receiver) {
             if !self.own_disk.is_initial() {
                 let reason = "dropping messages meant for another replica: the group has to add this one under \
                  its disk ID";
@@ -372,12 +375,12 @@ pub(super) struct AddressedPeers<M> {
 
 impl<M: Wire + Send + 'static> Transport<M> for AddressedPeers<M> {
     fn send(&mut self, to: NodeId, message: M) {
-        let addressed = AddressedMessage {
+        let addressed_message = AddressedMessage {
             to: self.identity.receiver_identity(to),
             sender: self.identity.sender_claim(),
             message: Ok(message),
         };
-        self.peers.send(to, addressed);
+        self.peers.send(to, addressed_message);
     }
 
     fn flush(&mut self) {
@@ -405,12 +408,12 @@ impl<M> Clone for AddressedInbox<M> {
 }
 
 impl<M: Wire + Send + 'static> Inbound<AddressedMessage<M>> for AddressedInbox<M> {
-    async fn receive(&self, node: NodeId, addressed: AddressedMessage<M>, bytes: usize) {
+    async fn receive(&self, node: NodeId, addressed_message: AddressedMessage<M>, bytes: usize) {
         let AddressedMessage {
             to,
             sender,
             message,
-        } = addressed;
+        } = addressed_message;
         match message {
             Ok(message) if self.identity.accepts(node, to, sender) => {
                 self.inbox.offer(node, message, bytes);

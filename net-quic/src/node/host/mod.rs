@@ -257,29 +257,33 @@ impl Host {
         // Close before listing the running replicas. A start that finishes later sees the flag and
         // stops its own replica.
         inner.groups.close();
-        let running = inner.groups.running_replicas();
+        let running_replicas = inner.groups.running_replicas();
         // Ask every replica, because the status names only one leader even if there are many
         // shards. Replicas that lead nothing reject the request immediately.
-        let handles = running.iter().map(|control| control.handle.clone());
+        let handles = running_replicas
+            .iter()
+            .map(|control| control.handle.clone());
         transfer_leadership(&inner.node_context.endpoint, handles.collect()).await;
-        running.iter().for_each(|control| (control.stop)());
+        running_replicas.iter().for_each(|control| (control.stop)());
         let active_states = [GroupState::Running, GroupState::Changing];
         let all_stopped = inner.groups.wait_until(|entries| {
             let mut entries = entries.values();
             !entries.any(|entry| active_states.contains(&entry.state) || entry.is_being_written)
         });
         if timeout(SHUTDOWN_TIMEOUT, all_stopped).await.is_err() {
-            let [running, changing] = active_states.map(|state| {
-                let unfinished = self.groups().into_iter();
-                let unfinished = unfinished.filter(|hosted| hosted.state == state);
-                unfinished.map(|hosted| hosted.group.0).collect::<Vec<_>>()
+            let [running_groups, changing_groups] = active_states.map(|state| {
+                let unfinished_groups = self.groups().into_iter();
+                let unfinished_groups = unfinished_groups.filter(|hosted| hosted.state == state);
+                unfinished_groups
+                    .map(|hosted| hosted.group.0)
+                    .collect::<Vec<_>>()
             });
-            if !running.is_empty() {
-                tracing::error!("the applications of groups {running:?} do not return");
+            if !running_groups.is_empty() {
+                tracing::error!("the applications of groups {running_groups:?} do not return");
             }
-            if !changing.is_empty() {
+            if !changing_groups.is_empty() {
                 tracing::error!(
-                    "groups {changing:?} are still being started or removed, and keep the log open"
+                    "groups {changing_groups:?} are still being started or removed, and keep the log open"
                 );
             }
             let groups_being_copied = inner.groups.groups_being_written();
@@ -312,8 +316,8 @@ impl Inner {
         }
         // Groups share syncs, so the sum of their counters would be too high.
         counts.remove("syncs");
-        let syncs = self.disk.sync_count();
-        counts.extend(syncs.map(|syncs| ("syncs", syncs)));
+        let sync_count = self.disk.sync_count();
+        counts.extend(sync_count.map(|sync_count| ("syncs", sync_count)));
         let groups = self.groups.list();
         let groups = groups.iter().map(|hosted| {
             let watch = watches.get(&hosted.group);
@@ -338,7 +342,7 @@ impl Inner {
                 holds_log: self.disk.with(|disk| disk.is_held_by(hosted.group)),
             }
         });
-        let (connected, certificate_expires) = self.node_context.endpoint.weak_status()();
+        let (connected_nodes, certificate_validity) = self.node_context.endpoint.weak_status()();
         let endpoint = &self.node_context.endpoint;
         let awaited_nodes = endpoint.bootstrap().awaited_nodes();
         let participation =
@@ -348,8 +352,8 @@ impl Inner {
             boot: Some(self.node_context.boot.0.into()),
             disk: Some(self.disk_id.to_string()),
             disk_full: self.disk.with(SharedDisk::is_full),
-            connected: connected.iter().map(|node| node.0).collect(),
-            certificate_expires_seconds: Some(certificate_expires.as_secs()),
+            connected: connected_nodes.iter().map(|node| node.0).collect(),
+            certificate_expires_seconds: Some(certificate_validity.as_secs()),
             counts: collect_by_name(counts),
             transport: collect_by_name(endpoint.stats().all()),
             settings: Some(participation.settings),
@@ -358,7 +362,7 @@ impl Inner {
             replica: None,
             host: Some(HostStatus {
                 groups: groups.collect(),
-                disk_syncs: syncs,
+                disk_syncs: sync_count,
                 disk_log_bytes: self.disk.with(SharedDisk::length).flatten(),
             }),
         };

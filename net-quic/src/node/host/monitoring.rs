@@ -38,7 +38,7 @@ impl Host {
         let observe = move || {
             inner
                 .upgrade()
-                .map_or_else(Observation::default, |i| i.observation())
+                .map_or_else(Observation::default, |inner| inner.observation())
         };
         monitor::serve(
             &node_context.endpoint,

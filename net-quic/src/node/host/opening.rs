@@ -155,24 +155,25 @@ async fn open(
         // Check before opening the log, which advances the boot number.
         run_blocking(move || check_dedicated(directory, &expected)).await?;
     }
-    let storage = (durability.clone(), settings.files);
-    let opened = durability::open(storage, wal::Identity { cluster, node }).await?;
-    let metadata = match (directory.clone(), opened.logged_groups()) {
+    let storage_settings = (durability.clone(), settings.files);
+    let opened_storage =
+        durability::open(storage_settings, wal::Identity { cluster, node }).await?;
+    let metadata = match (directory.clone(), opened_storage.logged_groups()) {
         (Some(directory), logged_groups) => {
             run_blocking(move || Metadata::read(&directory, tenancy, &logged_groups)).await?
         }
         (None, _) => Metadata::default(),
     };
     let groups = build_group_entries(
-        &opened.disk,
-        opened.records,
-        &opened.last_lsns,
+        &opened_storage.disk,
+        opened_storage.records,
+        &opened_storage.last_lsns,
         metadata.bootstrap_records,
     );
     let config = EndpointConfig {
         node,
-        boot: opened.boot,
-        disk: opened.disk_id,
+        boot: opened_storage.boot,
+        disk: opened_storage.disk_id,
         cluster,
         address,
         identity: settings.identity,
@@ -180,31 +181,31 @@ async fn open(
         limits: settings.limits,
         link: settings.link,
     };
-    let witness = opened
+    let witness = opened_storage
         .lineage
         .as_ref()
         .map(|store| Arc::clone(&store.witness));
     // The endpoint accepts no connection until `connect`, so the recorded disks are installed
     // before the first handshake is checked against them.
     let endpoint = Endpoint::bind_idle(config, tenancy, witness.unwrap_or_default())?;
-    if let Some(store) = opened.lineage {
+    if let Some(store) = opened_storage.lineage {
         store.spawn_store_task(&endpoint);
     }
     if let Some(root_file) = &metadata.root_file {
         root_file.announce_disks_to(&endpoint);
     }
     let peer_disks = Arc::new(metadata.peer_disks);
-    let registry = Arc::clone(&peer_disks);
-    let group_disks = Box::new(move |group, node| registry.initial_disk(group, node));
+    let disk_registry = Arc::clone(&peer_disks);
+    let group_disks = Box::new(move |group, node| disk_registry.initial_disk(group, node));
     endpoint.bootstrap().set_group_disks(group_disks);
     let inner = Arc::new(Inner {
         liveness: has_liveness_probes.then(|| LivenessMonitor::start(&endpoint)),
         node_context: NodeContext {
             node,
-            boot: opened.boot,
+            boot: opened_storage.boot,
             address: endpoint.local_address()?,
             endpoint: Arc::new(endpoint),
-            recovery_report: opened.report,
+            recovery_report: opened_storage.report,
             tenancy,
             has_liveness_probes,
             awake_groups: AwakeGroups::default(),
@@ -212,8 +213,8 @@ async fn open(
             durations: crate::node::monitor::RequestDurations::default(),
         },
         cluster,
-        disk_id: opened.disk_id,
-        disk: OpenDisk::new(opened.disk),
+        disk_id: opened_storage.disk_id,
+        disk: OpenDisk::new(opened_storage.disk),
         durability,
         directory,
         groups: Arc::new(GroupTable::new(groups)),

@@ -160,22 +160,26 @@ impl ReplicaPlan {
     /// when the protocol starts.
     pub(in crate::node) fn new<A: Runnable>(
         request: ReplicaRequest,
-        protocol: &A::Options,
+        protocol_options: &A::Options,
     ) -> Result<Self, StartError> {
         let expected_bootstrap = ExpectedBootstrap {
             protocol: A::NAME,
             initial_members: request.starting_members(A::CONTRACT, A::READMITS)?,
         };
         let elects_leader = |members: &Members, node| {
-            A::config(protocol, members, node).is_ok_and(|config| A::elects_leader(&config))
+            A::config(protocol_options, members, node).is_ok_and(|config| A::elects_leader(&config))
         };
-        let is_valid =
-            A::config(protocol, &expected_bootstrap.initial_members, request.node).is_ok();
+        let has_valid_options = A::config(
+            protocol_options,
+            &expected_bootstrap.initial_members,
+            request.node,
+        )
+        .is_ok();
         Self::from_request(
             request,
             expected_bootstrap,
-            cluster_settings::<A>(protocol),
-            is_valid,
+            cluster_settings::<A>(protocol_options),
+            has_valid_options,
             &elects_leader,
         )
     }

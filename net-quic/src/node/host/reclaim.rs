@@ -81,7 +81,7 @@ impl WalInfo {
 impl Reclaimer {
     pub(super) async fn run(self) {
         let mut pinning_since = SortedMap::new();
-        let mut copy_done: Option<oneshot::Receiver<()>> = None;
+        let mut copy_done_rx: Option<oneshot::Receiver<()>> = None;
         loop {
             sleep(CHECK_INTERVAL).await;
             let Some(blocking_groups) = self.request_release() else {
@@ -97,11 +97,11 @@ impl Reclaimer {
                 }
             }
             // Reading a long log is slow, so keep asking the running replicas meanwhile.
-            if copy_done
+            if copy_done_rx
                 .as_mut()
                 .is_none_or(|done_rx| done_rx.try_recv() != Err(TryRecvError::Empty))
             {
-                copy_done = self.start_copying(due_groups);
+                copy_done_rx = self.start_copying(due_groups);
             }
         }
     }
@@ -237,11 +237,11 @@ impl Reclaimer {
         let removed_through = removed_through.max(self.read_removed_through(log, group)?);
         // The promises of a removed replica must not come back under new LSNs.
         records.retain(|record| record.lsn > removed_through);
-        let bytes = records.iter().map(|record| record.bytes.len()).sum();
-        if bytes > COPY_BYTES_MAX {
+        let record_bytes = records.iter().map(|record| record.bytes.len()).sum();
+        if record_bytes > COPY_BYTES_MAX {
             return Err(REASON_TOO_LARGE.into());
         }
-        copy_guard.update_entry(|entry| entry.record_bytes_min = Some(bytes));
+        copy_guard.update_entry(|entry| entry.record_bytes_min = Some(record_bytes));
         // Before cloning the disk: shutdown either waits for this copy or has already begun.
         if !copy_guard.begin_write() {
             return Ok(());
@@ -254,10 +254,10 @@ impl Reclaimer {
             return Ok(());
         }
         let free_bytes = log.free_bytes();
-        if !is_copy_due(bytes, disk.length(), free_bytes) {
+        if !is_copy_due(record_bytes, disk.length(), free_bytes) {
             return Ok(());
         }
-        if !has_space_for_copy(bytes, free_bytes, log.segment_bytes) {
+        if !has_space_for_copy(record_bytes, free_bytes, log.segment_bytes) {
             self.log_wal_pin_once(group, REASON_NO_SPACE);
             return Ok(());
         }
@@ -371,10 +371,10 @@ mod tests {
     #[test]
     fn the_log_is_read_once_for_all_groups_with_short_records() {
         let groups = |bytes: usize| (1..=200).map(move |group| (GroupId(group), bytes));
-        let mixed = groups(0)
+        let mixed_groups = groups(0)
             .chain([(GroupId(900), SMALL_COPY_BYTES + 1)])
             .collect();
-        let (chosen_groups, bytes_max) = choose_groups_to_copy(mixed);
+        let (chosen_groups, bytes_max) = choose_groups_to_copy(mixed_groups);
         assert!(chosen_groups.into_iter().eq((1..=200).map(GroupId)));
         assert_eq!(bytes_max, SMALL_COPY_BYTES);
         let (chosen_groups, bytes_max) =

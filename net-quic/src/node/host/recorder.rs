@@ -20,11 +20,12 @@ struct PeerDiskRecorder {
 /// Adds the disk of each peer that connects to `registry`, where it is enforced immediately, and to
 /// `file`. An in-memory node has no file.
 pub(super) fn start(endpoint: &Endpoint, registry: Arc<PeerDisks>, file: Option<BootstrapFile>) {
-    let (mut peer_disks, connected_disk) = (endpoint.peer_disks(), endpoint.weak_connected_disks());
+    let (mut peer_disks_rx, connected_disk) =
+        (endpoint.peer_disks(), endpoint.weak_connected_disks());
     let Some(file) = file else {
         return endpoint.spawn(async move {
-            while peer_disks.changed().await.is_ok() {
-                let disks = peer_disks.borrow_and_update().clone();
+            while peer_disks_rx.changed().await.is_ok() {
+                let disks = peer_disks_rx.borrow_and_update().clone();
                 registry.record_disks(&disks, &connected_disk);
             }
         });
@@ -40,7 +41,7 @@ pub(super) fn start(endpoint: &Endpoint, registry: Arc<PeerDisks>, file: Option<
     let bootstrap = Arc::clone(endpoint.bootstrap());
     endpoint.spawn(async move {
         loop {
-            match timeout(RETRY_INTERVAL, peer_disks.changed()).await {
+            match timeout(RETRY_INTERVAL, peer_disks_rx.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return,
                 Err(_) if recorder.has_failed_write || recorder.registry.has_unsaved() => {}
@@ -48,7 +49,7 @@ pub(super) fn start(endpoint: &Endpoint, registry: Arc<PeerDisks>, file: Option<
             }
             let (write_permits, disks) = (
                 Arc::clone(&write_permits),
-                peer_disks.borrow_and_update().clone(),
+                peer_disks_rx.borrow_and_update().clone(),
             );
             let write_task = platform::spawn_blocking(move || {
                 // The endpoint may have shut down while this closure was queued. Another node may

@@ -133,9 +133,16 @@ impl Host {
         machine: S,
     ) -> Result<ReplicaNode<A>, StartError> {
         let data_dir = self.inner.directory.clone();
-        let (plan, protocol) = ReplicaPlan::for_shared_host(self.id(), data_dir, settings).await?;
-        self.start_machine(plan, protocol, limits, machine, Wiring::connect_any_group)
-            .await
+        let (plan, protocol_options) =
+            ReplicaPlan::for_shared_host(self.id(), data_dir, settings).await?;
+        self.start_machine(
+            plan,
+            protocol_options,
+            limits,
+            machine,
+            Wiring::connect_any_group,
+        )
+        .await
     }
 
     /// Like [`start_replica`](Self::start_replica), for any protocol and any service. `service`
@@ -155,11 +162,12 @@ impl Host {
         service: impl FnOnce(&A::Options, &Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
     ) -> Result<RunningNode<A>, StartError> {
         let data_dir = self.inner.directory.clone();
-        let (plan, protocol) = ReplicaPlan::for_shared_host(self.id(), data_dir, settings).await?;
+        let (plan, protocol_options) =
+            ReplicaPlan::for_shared_host(self.id(), data_dir, settings).await?;
         let service = custom_service(service);
         self.start_planned(
             plan,
-            protocol,
+            protocol_options,
             Arc::default(),
             service,
             Wiring::connect_any_group,
@@ -171,7 +179,7 @@ impl Host {
     pub(in crate::node) async fn start_machine<A: LogProtocol, S: StateMachine + Send + 'static>(
         &self,
         plan: ReplicaPlan,
-        protocol: A::Options,
+        protocol_options: A::Options,
         limits: Limits,
         machine: S,
         connect: ConnectFn<A::Message>,
@@ -181,7 +189,7 @@ impl Host {
         let frame_bytes_max = context.endpoint.frame_bytes_max();
         let members = &plan.expected_bootstrap.initial_members;
         let requested_limits =
-            service_options::requested_limits::<A>(&protocol, members, context.node);
+            service_options::requested_limits::<A>(&protocol_options, members, context.node);
         let limits = service_options::log_limits(requested_limits, limits);
         let limits = replica::clamp_limits(limits, frame_bytes_max, &inner.durability);
         let directory = inner
@@ -207,7 +215,13 @@ impl Host {
             pending_limit.announcer(),
             replica_service(service, directory),
         );
-        let node = self.start_planned(plan, protocol, pending_limit.limit(), service, connect);
+        let node = self.start_planned(
+            plan,
+            protocol_options,
+            pending_limit.limit(),
+            service,
+            connect,
+        );
         let node = node.await?;
         pending_limit.resolve_and_persist(node.transfers.as_ref(), &watch);
         announcer.start(&node.endpoint, group, &watch);
@@ -218,7 +232,7 @@ impl Host {
     pub(in crate::node) async fn start_planned<A: Runnable>(
         &self,
         plan: ReplicaPlan,
-        protocol: A::Options,
+        protocol_options: A::Options,
         session_limit: Arc<SessionLimit>,
         make_service: impl MakeService<A>,
         connect: ConnectFn<A::Message>,
@@ -228,14 +242,17 @@ impl Host {
             &self.inner,
             &pending_start.plan,
             &|expected, disk_state| {
-                founding::determine_initial_members::<A>(expected, &protocol, disk_state)
+                founding::determine_initial_members::<A>(expected, &protocol_options, disk_state)
             },
         )?;
         let context = &self.inner.node_context;
-        let protocol = A::within(protocol, context.endpoint.frame_bytes_max() as usize);
+        let protocol_options = A::within(
+            protocol_options,
+            context.endpoint.frame_bytes_max() as usize,
+        );
         let plan = &mut pending_start.plan;
         let service = make_service(
-            &protocol,
+            &protocol_options,
             &plan.expected_bootstrap.initial_members,
             context.node,
             context.boot,
@@ -253,7 +270,8 @@ impl Host {
         let group = assembly.group;
         let inbox = runtime::inbox::<A::Message>(&assembly.disk_reports, &assembly.options);
         let transport = connect(&registration.wiring, inbox.clone());
-        let start_result = assembly.start(protocol, context.clone(), inbox, transport, service);
+        let start_result =
+            assembly.start(protocol_options, context.clone(), inbox, transport, service);
         let (node, gateway) =
             start_result.inspect_err(|_| context.endpoint.unregister_group(group))?;
         // On an error, dropping `node` stops the replica, which shutdown waits for.
@@ -365,24 +383,27 @@ impl Host {
     fn register(
         &self,
         registration: Registration,
-        started: StartedReplica,
+        started_replica: StartedReplica,
     ) -> Result<(), StartError> {
         let (inner, wiring) = (&self.inner, registration.wiring);
         let (endpoint, group) = (&wiring.endpoint, wiring.group);
-        let status = &started.status_source;
-        let membership = status.membership.clone();
+        let status_source = &started_replica.status_source;
+        let membership = status_source.membership.clone();
         if let Some(identity) = &wiring.identity {
-            identity.follow_membership(started.rosters, membership.clone());
+            identity.follow_membership(started_replica.rosters, membership.clone());
             let registry = Arc::clone(&inner.peer_disks);
             let initial_disk = Box::new(move |node| registry.initial_disk(group, node));
             endpoint.follow_other_group(group, membership, initial_disk);
         } else {
             endpoint.follow_membership(membership);
-            endpoint.follow_leader(status.watch.led());
+            endpoint.follow_leader(status_source.watch.led());
         }
-        started.gateway.serve(endpoint, wiring.tenancy, status);
+        started_replica
+            .gateway
+            .serve(endpoint, wiring.tenancy, status_source);
         let is_closing = registration.transition_guard.update_entry(|entry| {
-            (entry.control, entry.transfers) = (Some(started.control), started.transfers);
+            (entry.control, entry.transfers) =
+                (Some(started_replica.control), started_replica.transfers);
             entry.protocol = Some(registration.protocol.into());
             entry.initial_members = Some(registration.initial_members);
             inner.groups.is_closing()
@@ -394,11 +415,15 @@ impl Host {
             inner.report_interruption(group);
             // Not an endpoint task, because it must see the replica stop even after the endpoint
             // has closed.
-            tokio::spawn(watch_replica_exit(started.exit, Arc::clone(inner), group));
+            tokio::spawn(watch_replica_exit(
+                started_replica.exit,
+                Arc::clone(inner),
+                group,
+            ));
         } else if let Some(liveness) = inner.liveness.clone() {
             // The process and its liveness probes may outlive the replica.
             endpoint.spawn(async move {
-                let _ = started.exit.await;
+                let _ = started_replica.exit.await;
                 liveness.report_interruption(group);
             });
         }

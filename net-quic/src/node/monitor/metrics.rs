@@ -99,8 +99,8 @@ impl MetricSet {
             labels.extend(group.clone());
             (labels, number)
         });
-        let existing = self.metrics.iter().position(|metric| metric.name == name);
-        let index = existing.unwrap_or_else(|| {
+        let existing_index = self.metrics.iter().position(|metric| metric.name == name);
+        let index = existing_index.unwrap_or_else(|| {
             self.metrics.push(Metric {
                 name,
                 help,
@@ -186,20 +186,21 @@ fn seconds(nanoseconds: u64) -> f64 {
 
 impl Collector for NodeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut page = MetricSet::default();
+        let mut metric_set = MetricSet::default();
         for (group, replica) in &self.0.replicas {
-            page.group = *group;
-            add_replica_metrics(&mut page, replica, self.0.sync_count.is_none());
+            metric_set.group = *group;
+            add_replica_metrics(&mut metric_set, replica, self.0.sync_count.is_none());
         }
-        page.group = None;
-        add_group_state_metrics(&mut page, &self.0.groups);
+        metric_set.group = None;
+        add_group_state_metrics(&mut metric_set, &self.0.groups);
         if let Some(syncs) = self.0.sync_count {
-            page.counter("disk_syncs", DISK_SYNCS_HELP, syncs);
+            metric_set.counter("disk_syncs", DISK_SYNCS_HELP, syncs);
         }
         if let Some(node_status) = &self.0.node_status {
-            add_node_metrics(&mut page, node_status, &self.0.replicas);
+            add_node_metrics(&mut metric_set, node_status, &self.0.replicas);
         }
-        page.metrics
+        metric_set
+            .metrics
             .iter()
             .try_for_each(|metric| metric.encode(&mut encoder))
     }
@@ -208,123 +209,131 @@ impl Collector for NodeCollector {
 const DISK_SYNCS_HELP: &str = "Syncs of the log on disk";
 
 /// A stopped replica exports no other metrics, so these gauges make it visible.
-fn add_group_state_metrics(page: &mut MetricSet, groups: &[HostedGroup]) {
+fn add_group_state_metrics(metric_set: &mut MetricSet, groups: &[HostedGroup]) {
     let per_group = |predicate: fn(&GroupState) -> bool| {
         let groups = groups.iter();
         groups.map(move |hosted| {
             labelled_value("group", hosted.group.0, u64::from(predicate(&hosted.state)))
         })
     };
-    page.gauges(
+    metric_set.gauges(
         (
             "group_running",
             "1 while the node's replica of the group runs",
         ),
         per_group(|state| *state == GroupState::Running),
     );
-    page.gauges(
+    metric_set.gauges(
         ("group_failed", "1 if the replica has stopped with an error"),
         per_group(|state| matches!(state, GroupState::Failed(_))),
     );
 }
 
 /// Adds the per-group metrics.
-fn add_replica_metrics(page: &mut MetricSet, node: &StatusSource, has_dedicated_disk: bool) {
-    let status = node.watch.status();
-    page.gauges(
+fn add_replica_metrics(
+    metric_set: &mut MetricSet,
+    replica: &StatusSource,
+    has_dedicated_disk: bool,
+) {
+    let status = replica.watch.status();
+    metric_set.gauges(
         (
             "node_info",
             "Always 1; the protocol and the release that the node runs",
         ),
         [(
             vec![
-                ("algorithm", node.algorithm.to_owned()),
+                ("algorithm", replica.algorithm.to_owned()),
                 ("version", env!("CARGO_PKG_VERSION").to_owned()),
             ],
             MetricValue::Integer(1),
         )],
     );
     // A node that takes no part in elections keeps naming the last leader, even if there is none.
-    if node.needs_leader {
-        page.gauge(
+    if replica.needs_leader {
+        metric_set.gauge(
             "leader_known",
             "1 while the node knows who leads",
             u64::from(status.leader.is_some()),
         );
     }
-    page.gauge(
+    metric_set.gauge(
         "is_leader",
         "1 while the node leads",
-        u64::from(status.leader == Some(node.node)),
+        u64::from(status.leader == Some(replica.node)),
     );
-    page.gauge(
+    metric_set.gauge(
         "disk_full",
         "1 while the node's disk is full and it accepts no writes",
         u64::from(status.disk_full),
     );
     // A removed node would appear to lag forever.
-    if let Some(view) = status.log.as_ref().filter(|_| !node.is_removed()) {
-        add_log_metrics(page, view, node.watch.counts().applied);
+    if let Some(view) = status.log.as_ref().filter(|_| !replica.is_removed()) {
+        add_log_metrics(metric_set, view, replica.watch.counts().applied);
     }
-    add_member_metrics(page, node, status.log.as_ref());
-    if node.is_atomic_commit {
-        add_transaction_metrics(page, node);
+    add_member_metrics(metric_set, replica, status.log.as_ref());
+    if replica.is_atomic_commit {
+        add_transaction_metrics(metric_set, replica);
     }
-    add_driver_metrics(page, node, has_dedicated_disk);
-    add_snapshot_metrics(page, node);
-    add_divergence_metrics(page, node);
+    add_driver_metrics(metric_set, replica, has_dedicated_disk);
+    add_snapshot_metrics(metric_set, replica);
+    add_divergence_metrics(metric_set, replica);
 }
 
 /// Adds the node-wide metrics.
-fn add_node_metrics(page: &mut MetricSet, node: &NodeWideStatus, replicas: &[Replica]) {
-    page.gauge(
+fn add_node_metrics(metric_set: &mut MetricSet, node: &NodeWideStatus, replicas: &[Replica]) {
+    metric_set.gauge(
         "starts",
         "Starts of the node on this disk",
         u64::from(node.boot.0),
     );
-    let expires_at = platform::wall_clock() + node.certificate_expires;
+    let expires_at = platform::wall_clock() + node.certificate_validity;
     let expires_at = expires_at.duration_since(SystemTime::UNIX_EPOCH);
-    page.gauge(
+    metric_set.gauge(
         "certificate_expiry_timestamp_seconds",
         "When the node's certificate expires",
         expires_at.unwrap_or_default().as_secs(),
     );
-    add_peer_metrics(page, node, replicas);
-    add_transport_metrics(page, &node.stats);
+    add_peer_metrics(metric_set, node, replicas);
+    add_transport_metrics(metric_set, &node.stats);
 }
 
-fn add_log_metrics(page: &mut MetricSet, view: &LogView, applied: u64) {
-    let (last, committed) = last_and_committed(view, applied);
-    page.gauge(
+fn add_log_metrics(metric_set: &mut MetricSet, view: &LogView, applied_index: u64) {
+    let (last_index, commit_index) = last_and_committed(view, applied_index);
+    metric_set.gauge(
         "epoch",
         "Raft's term, or the round of Multi-Paxos' ballot",
         view.epoch.round(),
     );
-    page.gauge("log_last_index", "The last entry that the node holds", last);
-    page.gauge(
+    metric_set.gauge(
+        "log_last_index",
+        "The last entry that the node holds",
+        last_index,
+    );
+    metric_set.gauge(
         "log_committed_index",
         "The last entry known to be committed",
-        committed,
+        commit_index,
     );
-    page.gauge(
+    metric_set.gauge(
         "log_applied_index",
         "The last entry applied to the state machine",
-        applied,
+        applied_index,
     );
-    page.gauge(
+    metric_set.gauge(
         "log_bytes",
         "Bytes of log entries in memory",
         view.bytes as u64,
     );
 }
 
-fn add_member_metrics(page: &mut MetricSet, node: &StatusSource, log: Option<&LogView>) {
-    if let Some(group) = &*node.membership.borrow() {
-        page.gauges(
+fn add_member_metrics(metric_set: &mut MetricSet, replica: &StatusSource, log: Option<&LogView>) {
+    if let Some(membership) = &*replica.membership.borrow() {
+        metric_set.gauges(
             ("members", "Members of the group, as the node knows"),
             [
-                labelled_value("kind", "voter", group.members.voters.len() as u64),
-                labelled_value("kind", "learner", group.members.learners.len() as u64),
+                labelled_value("kind", "voter", membership.members.voters.len() as u64),
+                labelled_value("kind", "learner", membership.members.learners.len() as u64),
             ],
         );
     }
@@ -332,7 +341,7 @@ fn add_member_metrics(page: &mut MetricSet, node: &StatusSource, log: Option<&Lo
     let Some(view) = log.filter(|view| view.role == LogRole::Leader) else {
         return;
     };
-    page.gauges(
+    metric_set.gauges(
         (
             "peer_lag_entries",
             "Entries that the peer has not acknowledged yet; exported by the leader",
@@ -347,36 +356,36 @@ fn add_member_metrics(page: &mut MetricSet, node: &StatusSource, log: Option<&Lo
     );
 }
 
-fn add_transaction_metrics(page: &mut MetricSet, node: &StatusSource) {
-    let counts = node.watch.counts();
-    page.gauge(
+fn add_transaction_metrics(metric_set: &mut MetricSet, replica: &StatusSource) {
+    let counts = replica.watch.counts();
+    metric_set.gauge(
         "transactions_in_doubt",
         "Transactions that are prepared here, hold their locks, and wait for their outcome",
         counts.in_doubt,
     );
-    page.gauge(
+    metric_set.gauge(
         "oldest_in_doubt_seconds",
         "Age of the oldest in-doubt transaction",
         seconds(counts.in_doubt_ns),
     );
-    page.gauge(
+    metric_set.gauge(
         "heuristic_damage",
         "Heuristic decisions that were wrong and that no operator has acknowledged",
         counts.damage,
     );
-    page.gauge(
+    metric_set.gauge(
         "oldest_unconfirmed_seconds",
         "How long an outcome that this node has decided has waited for a participant to apply it",
         seconds(counts.unconfirmed_ns),
     );
-    page.gauge(
+    metric_set.gauge(
         "transactions_unsettled",
         "Transactions whose outcome the node's database does not confirm: an operator has to settle them",
         counts.unsettled,
     );
 }
 
-fn add_peer_metrics(page: &mut MetricSet, node: &NodeWideStatus, replicas: &[Replica]) {
+fn add_peer_metrics(metric_set: &mut MetricSet, node: &NodeWideStatus, replicas: &[Replica]) {
     let mut known_peers = BTreeSet::new();
     // The configured node list still names initial members that all groups have removed. Use it
     // only if some service reports no membership.
@@ -386,7 +395,7 @@ fn add_peer_metrics(page: &mut MetricSet, node: &NodeWideStatus, replicas: &[Rep
         .filter(|(_, status_source)| !status_source.is_removed())
     {
         match &*replica.membership.borrow() {
-            Some(group) => known_peers.extend(group.members.nodes()),
+            Some(membership) => known_peers.extend(membership.members.nodes()),
             None => all_report_membership = false,
         }
     }
@@ -395,7 +404,7 @@ fn add_peer_metrics(page: &mut MetricSet, node: &NodeWideStatus, replicas: &[Rep
     }
     known_peers.extend(&node.connected);
     known_peers.remove(&node.node);
-    page.gauges(
+    metric_set.gauges(
         (
             "peer_connected",
             "1 while the node is connected to the peer",
@@ -404,7 +413,7 @@ fn add_peer_metrics(page: &mut MetricSet, node: &NodeWideStatus, replicas: &[Rep
             .iter()
             .map(|peer| labelled_value("peer", peer, u64::from(node.connected.contains(peer)))),
     );
-    page.gauges(
+    metric_set.gauges(
         ("peer_round_trip_seconds", "Round-trip time to the peer"),
         node.round_trips
             .iter()
@@ -412,52 +421,56 @@ fn add_peer_metrics(page: &mut MetricSet, node: &NodeWideStatus, replicas: &[Rep
     );
 }
 
-fn add_driver_metrics(page: &mut MetricSet, node: &StatusSource, has_dedicated_disk: bool) {
-    let counts = node.watch.counts();
-    page.gauge("calls_open", "Requests in flight", counts.calls_open);
-    page.gauge(
+fn add_driver_metrics(
+    metric_set: &mut MetricSet,
+    replica: &StatusSource,
+    has_dedicated_disk: bool,
+) {
+    let counts = replica.watch.counts();
+    metric_set.gauge("calls_open", "Requests in flight", counts.calls_open);
+    metric_set.gauge(
         "disk_backlog_bytes",
         "Bytes waiting to be written to disk",
         counts.disk_backlog,
     );
-    page.gauge(
+    metric_set.gauge(
         "disk_waiting_seconds",
         "How long the oldest write has waited for the disk",
         seconds(counts.disk_waiting_ns),
     );
-    if node.has_separate_service_task {
-        page.gauge(
+    if replica.has_separate_service_task {
+        metric_set.gauge(
             "application_busy_seconds",
             "How long the application has worked on its present batch of commands",
             seconds(counts.service_busy_ns),
         );
     }
-    page.gauge(
+    metric_set.gauge(
         "events_waiting",
         "Events that wait for the application",
         counts.events_waiting,
     );
-    page.counter("calls", "Requests accepted", counts.calls);
-    page.counter("answers", "Responses sent", counts.answers);
-    page.counter(
+    metric_set.counter("calls", "Requests accepted", counts.calls);
+    metric_set.counter("answers", "Responses sent", counts.answers);
+    metric_set.counter(
         "calls_refused_busy",
         "Requests rejected because a limit was reached",
         counts.refused_busy,
     );
-    page.counter(
+    metric_set.counter(
         "log_records",
         "Records written to the log on disk",
         counts.records,
     );
-    page.counter(
+    metric_set.counter(
         "log_record_bytes",
         "Bytes of records written to the log on disk",
         counts.record_bytes,
     );
     if has_dedicated_disk {
-        page.counter("disk_syncs", DISK_SYNCS_HELP, counts.syncs);
+        metric_set.counter("disk_syncs", DISK_SYNCS_HELP, counts.syncs);
     }
-    page.counter(
+    metric_set.counter(
         "messages_dropped",
         "Messages dropped because the inbox was full",
         counts.messages_dropped,
@@ -468,43 +481,43 @@ fn add_driver_metrics(page: &mut MetricSet, node: &StatusSource, has_dedicated_d
         ("apply", counts.apply_ns, counts.apply_count),
         ("whole", counts.total_ns, counts.total_count),
     ];
-    page.counters(
+    metric_set.counters(
         (
             "stage_seconds",
             "Time that sampled calls have spent in a stage",
         ),
-        stages.map(|(stage, time, _)| labelled_value("stage", stage, seconds(time))),
+        stages.map(|(stage, total_ns, _)| labelled_value("stage", stage, seconds(total_ns))),
     );
-    page.counters(
+    metric_set.counters(
         ("stage_samples", "Requests sampled per stage"),
         stages.map(|(stage, _, count)| labelled_value("stage", stage, count)),
     );
 }
 
 /// Absent before the first comparison: an unchecked state must not look like a correct one.
-fn add_divergence_metrics(page: &mut MetricSet, node: &StatusSource) {
-    let checksums = node.checksums.as_ref();
+fn add_divergence_metrics(metric_set: &mut MetricSet, replica: &StatusSource) {
+    let checksums = replica.checksums.as_ref();
     let Some(comparison) = checksums.and_then(|checksums| checksums.comparison()) else {
         return;
     };
-    page.gauge(
+    metric_set.gauge(
         "state_diverged",
         "1 if the state's checksum differed from the reference at the last comparison",
         u64::from(!comparison.is_equal),
     );
-    page.gauge(
+    metric_set.gauge(
         "state_compared_index",
         "The log index of that comparison",
         comparison.index.0,
     );
 }
 
-fn add_snapshot_metrics(page: &mut MetricSet, node: &StatusSource) {
-    let Some(transfers) = &node.transfers else {
+fn add_snapshot_metrics(metric_set: &mut MetricSet, replica: &StatusSource) {
+    let Some(transfers) = &replica.transfers else {
         return;
     };
     let status = transfers.status();
-    page.counters(
+    metric_set.counters(
         ("snapshots", "Snapshots by outcome"),
         [
             labelled_value("outcome", "kept", status.kept),
@@ -518,7 +531,7 @@ fn add_snapshot_metrics(page: &mut MetricSet, node: &StatusSource) {
 
 /// Splits counters such as `sent_log_bytes` into direction and class labels. All other counters are
 /// exported as events.
-fn add_transport_metrics(page: &mut MetricSet, stats: &Stats) {
+fn add_transport_metrics(metric_set: &mut MetricSet, stats: &Stats) {
     let (mut messages, mut bytes, mut events) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     for (name, count) in stats.all() {
         let stem_and_is_bytes = name
@@ -547,9 +560,9 @@ fn add_transport_metrics(page: &mut MetricSet, stats: &Stats) {
             let labels = labels.map(|(label, value)| (label, value.to_owned()));
             (labels.into(), MetricValue::Integer(count))
         });
-        page.counters((name, help), counts);
+        metric_set.counters((name, help), counts);
     }
-    page.counters(
+    metric_set.counters(
         (
             "transport_events",
             "Connections, rejections and drops, by kind",

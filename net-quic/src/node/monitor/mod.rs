@@ -71,7 +71,7 @@ pub(super) struct NodeWideStatus {
     node: NodeId,
     boot: Boot,
     connected: Vec<NodeId>,
-    certificate_expires: Duration,
+    certificate_validity: Duration,
     /// The nodes to which this node maintains a connection.
     maintained_peers: Vec<NodeId>,
     round_trips: BTreeMap<NodeId, Duration>,
@@ -85,7 +85,7 @@ impl From<&NodeContext> for NodeWideStatus {
             node: context.node,
             boot: context.boot,
             connected: endpoint.connected(),
-            certificate_expires: endpoint.certificate_expires(),
+            certificate_validity: endpoint.certificate_expires(),
             maintained_peers: endpoint.weak_members()(),
             round_trips: endpoint.round_trips(),
             stats: endpoint.stats(),
@@ -95,12 +95,12 @@ impl From<&NodeContext> for NodeWideStatus {
 
 impl From<&StatusSource> for NodeWideStatus {
     fn from(replica: &StatusSource) -> Self {
-        let (connected, certificate_expires) = (replica.transport_status)();
+        let (connected, certificate_validity) = (replica.transport_status)();
         Self {
             node: replica.node,
             boot: replica.boot,
             connected,
-            certificate_expires,
+            certificate_validity,
             maintained_peers: (replica.maintained_peers)(),
             round_trips: (replica.round_trips)(),
             stats: Arc::clone(&replica.stats),
@@ -318,8 +318,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_bind_error_names_the_address() {
-        let occupied = listen(([127, 0, 0, 1], 0).into()).await.unwrap();
-        let address = occupied.local_addr().unwrap();
+        let occupying_listener = listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let address = occupying_listener.local_addr().unwrap();
         let error = listen(address).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
         assert!(error.to_string().contains(&address.to_string()), "{error}");

@@ -143,10 +143,10 @@ mod tests {
         sealed_file.write_all(&old_contents).expect("there is room");
         fcntl_add_seals(&sealed_file, SealFlags::GROW).expect("it can be sealed");
         let file = PathBuf::from(format!("/proc/self/fd/{}", sealed_file.as_raw_fd()));
-        let longer = vec![b'b'; old_contents.len() + 1];
-        write_in_place(&file, &longer).expect_err("there is no room");
+        let longer_contents = vec![b'b'; old_contents.len() + 1];
+        write_in_place(&file, &longer_contents).expect_err("there is no room");
         assert!(fs::read(&file).expect("it is there") == old_contents);
-        write_in_place(&file, &longer[..7]).expect("there is room");
-        assert_eq!(fs::read(&file).expect("it is there"), longer[..7]);
+        write_in_place(&file, &longer_contents[..7]).expect("there is room");
+        assert_eq!(fs::read(&file).expect("it is there"), longer_contents[..7]);
     }
 }

@@ -109,8 +109,8 @@ impl Config {
             ));
         }
         // The node's own address matters only if it has to announce it.
-        let others = self.peers.iter().filter(|peer| peer.node != self.node);
-        problems.extend(others.filter_map(|peer| peer.host().err()));
+        let other_peers = self.peers.iter().filter(|peer| peer.node != self.node);
+        problems.extend(other_peers.filter_map(|peer| peer.host().err()));
         if self.joins == Joins::Founds && !nodes.contains(&self.node) {
             problems.push(format!(
                 "no [[peer]] for node {} itself: list every node of the cluster",
@@ -132,8 +132,8 @@ impl Config {
         let table: toml::Table = toml::from_str(text).ok()?;
         let listen: HostAddress = table.get("listen")?.as_str()?.parse().ok()?;
         let name = listen.name()?;
-        let others = self.others();
-        let remote_peer = others.values().find(|other| is_remote(other))?;
+        let peer_addresses = self.others();
+        let remote_peer = peer_addresses.values().find(|other| is_remote(other))?;
         Some(format!(
             "listen = \"{listen}\": `{name}` is {} here, where {remote_peer} cannot reach it: write \"[::]:{}\"",
             self.listen.ip(),

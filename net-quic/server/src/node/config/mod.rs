@@ -256,13 +256,14 @@ impl Config {
         let addresses = self.peers.iter().map(|peer| (&peer.address, peer.node));
         let mut addresses: Vec<_> = addresses.collect();
         addresses.sort_unstable();
-        let [(address, first), (_, other)] = addresses.array_windows().find(|[a, b]| a.0 == b.0)?;
+        let [(address, first_node), (_, second_node)] =
+            addresses.array_windows().find(|[a, b]| a.0 == b.0)?;
         let remedy = match members_can_change {
             true => ". If one of them was removed from the group, give it an unused address",
             false => "",
         };
         Some(format!(
-            "nodes {first} and {other} have the same address in their [[peer]], {address}: correct one of them{remedy}"
+            "nodes {first_node} and {second_node} have the same address in their [[peer]], {address}: correct one of them{remedy}"
         ))
     }
 
@@ -305,8 +306,8 @@ impl Config {
     /// about as many.
     pub fn leader_weights(&self, group: GroupId, voters: &[NodeId]) -> BTreeMap<NodeId, u32> {
         if self.spreads_leaders() {
-            let preferred = preferred_leader(group, voters);
-            return preferred.map(|node| (node, 1)).into_iter().collect();
+            let preferred_node = preferred_leader(group, voters);
+            return preferred_node.map(|node| (node, 1)).into_iter().collect();
         }
         let ascending_preference = self.preferred_leaders.iter().rev();
         ascending_preference

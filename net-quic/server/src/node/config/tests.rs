@@ -37,7 +37,7 @@ fn relative_paths_are_relative_to_the_file() {
 
 #[test]
 fn an_invalid_file_gets_one_line_with_the_problem_and_its_location() {
-    for (name, from, to, expected) in [
+    for (name, old_text, new_text, expected) in [
         (
             "missing",
             "node = 1\nlisten",
@@ -129,7 +129,7 @@ fn an_invalid_file_gets_one_line_with_the_problem_and_its_location() {
             "key = \"~/node-1.key\": `~` is not expanded",
         ),
     ] {
-        let text = VALID_CONFIG.replacen(from, to, 1);
+        let text = VALID_CONFIG.replacen(old_text, new_text, 1);
         assert_ne!(text, VALID_CONFIG, "{name}");
         let error = read_config(name, &text).expect_err(name).to_string();
         assert!(error.contains(expected), "{error}");

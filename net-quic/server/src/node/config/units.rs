@@ -22,11 +22,11 @@ impl From<Span> for String {
     fn from(span: Span) -> Self {
         let nanos = span.0.as_nanos();
         let units = [("s", 1_000_000_000), ("ms", 1_000_000), ("us", 1_000)];
-        let exact = units
+        let exact_unit = units
             .into_iter()
-            .find(|(_, size)| nanos.is_multiple_of(*size));
-        let (unit, size) = exact.unwrap_or(("ns", 1));
-        format!("{}{unit}", nanos / size)
+            .find(|(_, unit_nanos)| nanos.is_multiple_of(*unit_nanos));
+        let (unit, unit_nanos) = exact_unit.unwrap_or(("ns", 1));
+        format!("{}{unit}", nanos / unit_nanos)
     }
 }
 

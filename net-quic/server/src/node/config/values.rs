@@ -142,11 +142,12 @@ pub(super) fn listen<'de, D: serde::Deserializer<'de>>(
         return Ok(supported_wildcard(address, has_v6));
     }
     let host: HostAddress = text.parse().map_err(D::Error::custom)?;
-    let resolved = host.to_string().to_socket_addrs();
-    let resolved = resolved.map_err(|error| D::Error::custom(format!("`{host}`: {error}")))?;
+    let resolved_addresses = host.to_string().to_socket_addrs();
+    let resolved_addresses =
+        resolved_addresses.map_err(|error| D::Error::custom(format!("`{host}`: {error}")))?;
     // Prefer IPv4, which most files use.
-    let first = resolved.min_by_key(SocketAddr::is_ipv6);
-    first.ok_or_else(|| D::Error::custom(format!("`{host}` has no address")))
+    let preferred_address = resolved_addresses.min_by_key(SocketAddr::is_ipv6);
+    preferred_address.ok_or_else(|| D::Error::custom(format!("`{host}` has no address")))
 }
 
 /// Like [`listen`], for an optional key.
@@ -175,10 +176,10 @@ impl TryFrom<String> for Disk {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let number = u128::from_str_radix(visible(&text).trim(), 16);
-        let number =
-            number.map_err(|_| format!("`{text}` is not a disk ID as printed by `--format`"))?;
-        Ok(Self(DiskId(number)))
+        let disk_id = u128::from_str_radix(visible(&text).trim(), 16);
+        let disk_id =
+            disk_id.map_err(|_| format!("`{text}` is not a disk ID as printed by `--format`"))?;
+        Ok(Self(DiskId(disk_id)))
     }
 }
 

@@ -24,7 +24,11 @@ fn connected_with(disk: DiskId) -> MemberDisks {
 }
 
 /// Gives `replica` a log whose entry at `index` lists node 3 as `listed_disk`.
-fn install_roster(replica: &ReplicaIdentity, listed_disk: DiskId, (index, committed): (u64, u64)) {
+fn install_roster(
+    replica: &ReplicaIdentity,
+    listed_disk: DiskId,
+    (index, commit_index): (u64, u64),
+) {
     let voters = [(1, UNNAMED_DISK), (3, listed_disk)].map(|(node, disk)| Member {
         node: NodeId(node),
         disk,
@@ -34,9 +38,9 @@ fn install_roster(replica: &ReplicaIdentity, listed_disk: DiskId, (index, commit
         voters: voters.into(),
         ..Membership::default()
     };
-    let (index, committed) = (Index(index), Index(committed));
-    let standing = (replica.own_disk).standing(replica.node, [(index, &members)], committed);
-    let rosters = [Roster::new(index, members, committed, standing)];
+    let (index, commit_index) = (Index(index), Index(commit_index));
+    let standing = (replica.own_disk).standing(replica.node, [(index, &members)], commit_index);
+    let rosters = [Roster::new(index, members, commit_index, standing)];
     replica.follow_membership(
         Some(watch::channel(rosters.into()).1),
         watch::channel(None).1,
@@ -58,9 +62,9 @@ fn joining_replica(disk: DiskId, removed_through: u64) -> ReplicaIdentity {
 }
 
 /// A replica of node 3 that the entry at `index` has added.
-fn added_replica(disk: DiskId, index: u64, committed: u64) -> ReplicaIdentity {
+fn added_replica(disk: DiskId, index: u64, commit_index: u64) -> ReplicaIdentity {
     let replica = joining_replica(disk, 0);
-    install_roster(&replica, disk, (index, committed));
+    install_roster(&replica, disk, (index, commit_index));
     replica
 }
 
@@ -121,10 +125,16 @@ fn an_initial_member_that_was_added_again_with_its_disk_is_the_same_replica() {
 /// Another group has readmitted the node, so it is connected.
 #[test]
 fn an_empty_disk_is_accepted_once_the_group_has_readmitted_it() {
-    let blank = initial_replica(BLANK_DISK);
-    assert!(!reaches(&blank, &node_1_replica(UNNAMED_DISK, BLANK_DISK)));
-    assert!(reaches(&blank, &node_1_replica(BLANK_DISK, BLANK_DISK)));
-    assert!(!reaches(&blank, &node_1_replica(DISK, BLANK_DISK)));
+    let blank_replica = initial_replica(BLANK_DISK);
+    assert!(!reaches(
+        &blank_replica,
+        &node_1_replica(UNNAMED_DISK, BLANK_DISK)
+    ));
+    assert!(reaches(
+        &blank_replica,
+        &node_1_replica(BLANK_DISK, BLANK_DISK)
+    ));
+    assert!(!reaches(&blank_replica, &node_1_replica(DISK, BLANK_DISK)));
     assert!(reaches(
         &added_replica(BLANK_DISK, 14, 14),
         &node_1_replica(UNNAMED_DISK, BLANK_DISK)
@@ -133,37 +143,40 @@ fn an_empty_disk_is_accepted_once_the_group_has_readmitted_it() {
 
 #[test]
 fn a_node_that_has_missed_a_readmission_and_the_new_disk_reach_each_other() {
-    let (lagging, new_replica) = (
+    let (lagging_replica, new_replica) = (
         node_1_replica(DISK, BLANK_DISK),
         added_replica(BLANK_DISK, 14, 14),
     );
     assert!(
-        !reaches(&added_replica(BLANK_DISK, 14, 13), &lagging),
+        !reaches(&added_replica(BLANK_DISK, 14, 13), &lagging_replica),
         "that entry may be lost"
     );
     assert!(
-        !lagging.should_warn(NODE_3, BLANK_DISK),
+        !lagging_replica.should_warn(NODE_3, BLANK_DISK),
         "no warning was logged"
     );
     assert!(
-        !reaches(&added_replica(BLANK_DISK, 5, 5), &lagging),
+        !reaches(&added_replica(BLANK_DISK, 5, 5), &lagging_replica),
         "it is the earlier disk"
     );
-    assert!(!reaches(&lagging, &new_replica));
-    assert!(reaches(&new_replica, &lagging) && reaches(&lagging, &new_replica));
+    assert!(!reaches(&lagging_replica, &new_replica));
+    assert!(reaches(&new_replica, &lagging_replica) && reaches(&lagging_replica, &new_replica));
     assert!(
-        !reaches(&joining_replica(BLANK_DISK, 812), &lagging),
+        !reaches(&joining_replica(BLANK_DISK, 812), &lagging_replica),
         "another replica on that disk"
     );
 }
 
 #[test]
 fn a_disk_that_comes_back_after_its_successor_is_rejected() {
-    let (lagging, old_replica) = (node_1_replica(DISK, DISK), added_replica(DISK, 9, 9));
-    assert!(reaches(&old_replica, &lagging));
-    let successor = Claim::new(BLANK_DISK, Standing::Added(Index(14)));
-    assert_eq!(lagging.check_claim(NODE_3, &successor), Ok(()));
-    assert!(!reaches(&old_replica, &lagging));
+    let (lagging_replica, old_replica) = (node_1_replica(DISK, DISK), added_replica(DISK, 9, 9));
+    assert!(reaches(&old_replica, &lagging_replica));
+    let successor_claim = Claim::new(BLANK_DISK, Standing::Added(Index(14)));
+    assert_eq!(
+        lagging_replica.check_claim(NODE_3, &successor_claim),
+        Ok(())
+    );
+    assert!(!reaches(&old_replica, &lagging_replica));
 }
 
 #[test]
