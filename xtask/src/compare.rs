@@ -23,12 +23,12 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
         crate::output::show!("{}", regions[1]);
     }
     warn_about_differences(&first, &second);
-    let invalidated = match flags.fail_above {
+    let invalidated_runs = match flags.fail_above {
         Some(_) => Diff::invalidated(&first, &second),
         None => Vec::new(),
     };
     // A run that has become invalid also leaves nothing to compare, but that is a result.
-    if comparison.is_empty() && invalidated.is_empty() {
+    if comparison.is_empty() && invalidated_runs.is_empty() {
         return Err(refusal(format!(
             "nothing was compared: the reports have no valid run of the same algorithm under the same conditions \
              in common; {} has {}, {} has {}; `cargo xtask report A B --into DIR` shows runs with different \
@@ -39,15 +39,15 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
             summarize_runs(&second)
         )));
     }
-    let Some(percent) = flags.fail_above else {
+    let Some(tolerance_percent) = flags.fail_above else {
         return Ok(DONE);
     };
     let mut status = DONE;
-    for description in invalidated {
+    for description in invalidated_runs {
         status = FAILED;
         crate::output::eshowln!("FAILED {description}");
     }
-    for regression in comparison.worse_by(percent / 100.0) {
+    for regression in comparison.worse_by(tolerance_percent / 100.0) {
         status = FAILED;
         crate::output::eshowln!("FAILED {}", regression.describe());
     }
@@ -55,10 +55,10 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
         status = FAILED;
         crate::output::eshowln!("FAILED {row}: missing from the second report");
     }
-    let unresolved_count = comparison.unresolved(percent / 100.0).count();
+    let unresolved_count = comparison.unresolved(tolerance_percent / 100.0).count();
     if unresolved_count > 0 {
         crate::output::eshowln!(
-            "not resolved: {unresolved_count} of the figures appear over {percent} % worse, which may be noise; a higher --repeat can decide"
+            "not resolved: {unresolved_count} of the figures appear over {tolerance_percent} % worse, which may be noise; a higher --repeat can decide"
         );
     }
     Ok(status)
@@ -122,9 +122,9 @@ mod tests {
     fn flag_comparison_ignores_order_and_report_location() {
         let old =
             "cargo xtask cluster --rate 20 --fault kill:1@1s --fault kill:2@2s --out a --seed 1";
-        let same =
+        let equivalent =
             "cargo xtask cluster --fault=kill:1@1s --fault kill:2@2s --rate=20 --json --seed=2";
-        assert_eq!(different_flags(old, same), BTreeSet::new());
+        assert_eq!(different_flags(old, equivalent), BTreeSet::new());
         let old = "cargo xtask cluster --ssh ssh -F conf --out=my reports";
         let quoted = "cargo xtask cluster --ssh 'ssh -F conf' '--out=my reports'";
         assert_eq!(different_flags(old, quoted), BTreeSet::new());

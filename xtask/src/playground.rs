@@ -69,10 +69,10 @@ pub(crate) fn write(file: &Path, initial_view: &InitialView) -> anyhow::Result<(
             .map_err(refused)?;
     }
     bench::report::write(file, &page).map_err(refused)?;
-    let absolute = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
+    let absolute_path = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
     crate::output::eshowln!(
         "wrote {} ({:.2} MB): open it in a browser",
-        absolute.display(),
+        absolute_path.display(),
         page.len() as f64 / 1e6
     );
     Ok(())
@@ -191,10 +191,10 @@ mod tests {
             algorithms: vec!["raft".to_owned()],
             text: String::new(),
         };
-        let start = embeddable_json(&initial_view).expect("it is plain");
+        let initial_view_json = embeddable_json(&initial_view).expect("it is plain");
         let parts = [
             ("/*style*/", "/*start*/".to_owned()),
-            ("/*start*/", start.clone()),
+            ("/*start*/", initial_view_json.clone()),
         ];
         let page = assemble(template, &parts);
         assert_eq!(page.matches("</script>").count(), 1);

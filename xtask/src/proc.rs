@@ -51,9 +51,9 @@ pub(crate) fn thread_cpu_times(pid: u32) -> io::Result<SortedMap<OsString, Durat
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             schedstat => schedstat?,
         };
-        let run_time = schedstat.split_whitespace().next().ok_or_else(malformed)?;
-        let run_time = run_time.parse().map_err(|_| malformed())?;
-        cpu_times.insert(thread.file_name(), Duration::from_nanos(run_time));
+        let run_time_ns = schedstat.split_whitespace().next().ok_or_else(malformed)?;
+        let run_time_ns = run_time_ns.parse().map_err(|_| malformed())?;
+        cpu_times.insert(thread.file_name(), Duration::from_nanos(run_time_ns));
     }
     Ok(cpu_times)
 }
@@ -98,11 +98,11 @@ pub(crate) fn parse_ps(time: &str) -> io::Result<Usage> {
 /// clients. Child processes inherit the limit.
 pub(crate) fn raise_open_files_limit() {
     let mut limit = getrlimit(Resource::Nofile);
-    let target = limit
+    let target_limit = limit
         .maximum
         .map_or(OPEN_FILES_MAX, |hard| hard.min(OPEN_FILES_MAX));
-    if limit.current.is_some_and(|soft| soft < target) {
-        limit.current = Some(target);
+    if limit.current.is_some_and(|soft| soft < target_limit) {
+        limit.current = Some(target_limit);
         // Most runs fit into the old limit, and the others report the error when they reach it.
         let _ = setrlimit(Resource::Nofile, limit);
     }
@@ -118,9 +118,9 @@ pub(crate) fn open_files_limit() -> Option<u64> {
 fn cpu_ticks(stat: &str) -> Option<u64> {
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some(user + system)
+    let user_ticks: u64 = fields.next()?.parse().ok()?;
+    let system_ticks: u64 = fields.next()?.parse().ok()?;
+    Some(user_ticks + system_ticks)
 }
 
 fn resident_bytes_max(status: &str) -> Option<u64> {
@@ -172,7 +172,7 @@ mod tests {
             .await
             .expect("this process exists");
         assert!(usage.rss_bytes_max > Some(0));
-        let threads = thread_cpu_times(std::process::id()).expect("this process exists");
-        assert!(threads.values().sum::<Duration>() > Duration::ZERO);
+        let thread_times = thread_cpu_times(std::process::id()).expect("this process exists");
+        assert!(thread_times.values().sum::<Duration>() > Duration::ZERO);
     }
 }

@@ -72,20 +72,22 @@ fn join(sources: &[PathBuf], destination: &Path, allows_mixed: bool) -> anyhow::
         )));
     }
     let (first, others) = sources.split_first().context("there is no report")?;
-    let mut joined = Report::read(first).map_err(refused)?;
-    for (number, source) in (2..).zip(others) {
+    let mut joined_report = Report::read(first).map_err(refused)?;
+    for (report_number, source) in (2..).zip(others) {
         let report = Report::read(source).map_err(refused)?;
-        joined.join(report, number, allows_mixed).map_err(|error| {
-            let remedy = match error {
-                JoinError::Conditions(_) => "; `--mixed` joins them anyway",
-                _ => "",
-            };
-            let (first, source) = (first.display(), source.display());
-            refusal(format!("{first} and {source}: {error}{remedy}"))
-        })?;
+        joined_report
+            .join(report, report_number, allows_mixed)
+            .map_err(|error| {
+                let remedy = match error {
+                    JoinError::Conditions(_) => "; `--mixed` joins them anyway",
+                    _ => "",
+                };
+                let (first, source) = (first.display(), source.display());
+                refusal(format!("{first} and {source}: {error}{remedy}"))
+            })?;
     }
-    joined.write(destination).map_err(refused)?;
-    Ok(joined)
+    joined_report.write(destination).map_err(refused)?;
+    Ok(joined_report)
 }
 
 /// Whether `report` is this directory or its `report.json`.

@@ -31,7 +31,7 @@ trait Playable: Algorithm {
     fn set(options: &mut Self::Options, name: &str, value: &str) -> Result<(), String>;
 }
 
-macro_rules! played {
+macro_rules! impl_playable {
     ($($algorithm:ty, $options:ty, $words:ty;)*) => {
         $(impl Playable for $algorithm {
             type Words = $words;
@@ -42,12 +42,12 @@ macro_rules! played {
                 <$options>::set(options, name, value)
             }
         })*
-        /// One stage per algorithm.
-        const STAGES: &[Stage] = &[$(Stage::of::<$algorithm>()),*];
+        /// One player per algorithm.
+        const PLAYERS: &[Player] = &[$(Player::of::<$algorithm>()),*];
     };
 }
 
-played! {
+impl_playable! {
     paxos::Paxos, paxos::Options, RegisterWords;
     multipaxos::MultiPaxos, multipaxos::Options, LogWords;
     raft::Raft, raft::Options, LogWords;
@@ -57,7 +57,7 @@ played! {
 
 /// A type-erased algorithm that can run scenarios.
 #[derive(Clone, Copy, Debug)]
-struct Stage {
+struct Player {
     /// The algorithm's name, which is also its crate's directory.
     name: &'static str,
     play: fn(&str) -> Result<Transcript, ScenarioError>,
@@ -65,7 +65,7 @@ struct Stage {
     parse_errors: fn(&str) -> Vec<ScenarioError>,
 }
 
-impl Stage {
+impl Player {
     const fn of<P: Playable>() -> Self {
         Self {
             name: P::NAME,
@@ -83,13 +83,13 @@ struct Scenario {
     /// The name on the command line, which is the file's stem.
     name: String,
     file: PathBuf,
-    stage: Stage,
+    player: Player,
     /// The steps, without the expected transcript.
     script: String,
 }
 
 impl Scenario {
-    fn new(file: &Path, stage: Stage, script: &str) -> Self {
+    fn new(file: &Path, player: Player, script: &str) -> Self {
         Self {
             name: file
                 .file_stem()
@@ -97,15 +97,15 @@ impl Scenario {
                 .to_string_lossy()
                 .into(),
             file: file.to_owned(),
-            stage,
+            player,
             script: script.to_owned(),
         }
     }
 
     /// The first comment of the script.
     fn title(&self) -> &str {
-        let first = self.script.lines().next().unwrap_or_default();
-        first.trim_start_matches(['#', ' '])
+        let first_line = self.script.lines().next().unwrap_or_default();
+        first_line.trim_start_matches(['#', ' '])
     }
 
     /// The comments at the top of the script.
@@ -118,7 +118,7 @@ impl Scenario {
     /// Inserts the algorithm's name into `file`: `story-raft.svg`.
     fn path_with_algorithm(&self, file: &Path) -> PathBuf {
         let mut name = file.file_stem().unwrap_or_default().to_owned();
-        name.push(format!("-{}", self.stage.name));
+        name.push(format!("-{}", self.player.name));
         if let Some(extension) = file.extension() {
             name.push(".");
             name.push(extension);
@@ -128,13 +128,19 @@ impl Scenario {
 
     /// Runs the scenario, if every line parses.
     fn play(&self) -> anyhow::Result<Result<Transcript, ScenarioError>> {
-        match &(self.stage.parse_errors)(&self.script)[..] {
-            [] => Ok((self.stage.play)(&self.script)),
-            [first, rest @ ..] => {
-                let (file, line) = (self.file.display(), first.line);
-                let mut text = format!("{file}:{line}: `{}`: {}", first.text, first.reason);
-                if !rest.is_empty() {
-                    let lines: Vec<_> = rest.iter().map(|error| error.line.to_string()).collect();
+        match &(self.player.parse_errors)(&self.script)[..] {
+            [] => Ok((self.player.play)(&self.script)),
+            [first_error, other_errors @ ..] => {
+                let (file, line) = (self.file.display(), first_error.line);
+                let mut text = format!(
+                    "{file}:{line}: `{}`: {}",
+                    first_error.text, first_error.reason
+                );
+                if !other_errors.is_empty() {
+                    let lines: Vec<_> = other_errors
+                        .iter()
+                        .map(|error| error.line.to_string())
+                        .collect();
                     text.push_str(&format!("; nor can line {} be read", lines.join(", ")));
                 }
                 Err(refusal(text))
@@ -156,7 +162,7 @@ pub(crate) fn run(flags: &ScenarioFlags) -> anyhow::Result<u8> {
         for scenario in &all_scenarios {
             crate::output::showln!(
                 "{:10} {:44} {}",
-                scenario.stage.name,
+                scenario.player.name,
                 scenario.name,
                 scenario.title()
             );
@@ -164,28 +170,30 @@ pub(crate) fn run(flags: &ScenarioFlags) -> anyhow::Result<u8> {
         return Ok(DONE);
     }
     let file_scenarios = load_if_path(&all_scenarios, &flags.name)?;
-    let selected = match &file_scenarios {
+    let selected_scenarios = match &file_scenarios {
         Some(scenarios) => scenarios.iter().collect(),
         None => select_scenarios(&all_scenarios, &flags.name)?,
     };
-    let has_several_files = selected.windows(2).any(|pair| pair[0].file != pair[1].file);
+    let has_several_files = selected_scenarios
+        .windows(2)
+        .any(|pair| pair[0].file != pair[1].file);
     if flags.svg.is_some() && has_several_files {
         return Err(refusal("--svg draws one scenario; name it"));
     }
     if let Some(file) = &flags.playground {
-        let initial_view = initial_view_of(&selected)?;
+        let initial_view = initial_view_of(&selected_scenarios)?;
         crate::playground::write(file, &initial_view)?;
     }
     // One scenario may run on several algorithms.
-    let compares_algorithms = selected.len() > 1 && !has_several_files;
+    let compares_algorithms = selected_scenarios.len() > 1 && !has_several_files;
     let mut status = DONE;
-    for (index, scenario) in selected.into_iter().enumerate() {
+    for (index, scenario) in selected_scenarios.into_iter().enumerate() {
         let result = scenario.play()?;
         if flags.name != "all" && index == 0 {
             crate::output::showln!("{}", scenario.description());
         }
         if compares_algorithms {
-            crate::output::showln!("on {}:", scenario.stage.name);
+            crate::output::showln!("on {}:", scenario.player.name);
         }
         let svg_path = flags.svg.as_ref().map(|file| match compares_algorithms {
             true => scenario.path_with_algorithm(file),
@@ -202,7 +210,7 @@ pub(crate) fn run(flags: &ScenarioFlags) -> anyhow::Result<u8> {
             Err(error) => {
                 status = FAILED;
                 crate::output::show!("{}", error.transcript);
-                let (file, name) = (scenario.file.display(), scenario.stage.name);
+                let (file, name) = (scenario.file.display(), scenario.player.name);
                 crate::output::showln!("FAILED {file} ({name}): {error}");
                 if let Some(file) = svg_path {
                     let stale_note = match file.exists() {
@@ -221,13 +229,16 @@ pub(crate) fn run(flags: &ScenarioFlags) -> anyhow::Result<u8> {
 }
 
 /// The initial content of a playground page: one scenario on one or two algorithms.
-fn initial_view_of(selected: &[&Scenario]) -> anyhow::Result<InitialView> {
-    match selected {
+fn initial_view_of(selected_scenarios: &[&Scenario]) -> anyhow::Result<InitialView> {
+    match selected_scenarios {
         [first, others @ ..] if others.len() < 2 && others.iter().all(|o| o.file == first.file) => {
             Ok(InitialView::Scenario {
                 name: first.name.clone(),
                 title: first.title().to_owned(),
-                algorithms: selected.iter().map(|s| s.stage.name.to_owned()).collect(),
+                algorithms: selected_scenarios
+                    .iter()
+                    .map(|s| s.player.name.to_owned())
+                    .collect(),
                 text: first.script.clone(),
             })
         }
@@ -241,12 +252,12 @@ fn print_transcript(scenario: &Scenario, transcript: &Transcript, flags: &Scenar
         crate::output::showln!("ok     {:44} {}", scenario.name, scenario.title());
         return;
     }
-    let annotated = annotate::annotate(
+    let annotated_transcript = annotate::annotate(
         &scenario.script,
-        scenario.stage.name,
+        scenario.player.name,
         &transcript.to_string(),
     );
-    crate::output::showln!("{annotated}");
+    crate::output::showln!("{annotated_transcript}");
 }
 
 /// Loads the file at path `name`, once per algorithm that runs it. `None` if `name` is a scenario
@@ -273,10 +284,10 @@ fn load_if_path(all_scenarios: &[Scenario], name: &str) -> anyhow::Result<Option
 /// Loads a scenario file, once per algorithm that runs it.
 fn load_scenarios(file: &Path) -> anyhow::Result<Vec<Scenario>> {
     let text = read(file)?;
-    let names = STAGES.iter().map(|stage| stage.name).collect::<Vec<_>>();
+    let names = PLAYERS.iter().map(|player| player.name).collect::<Vec<_>>();
     let script = names::resolve_script(file, scenario::script(&text), &names)?;
-    let scenario_on = |stage: Stage| Scenario::new(file, stage, &script);
-    Ok(stages_for_file(file, &script)
+    let scenario_on = |player: Player| Scenario::new(file, player, &script);
+    Ok(players_for_file(file, &script)
         .into_iter()
         .map(scenario_on)
         .collect())
@@ -284,29 +295,29 @@ fn load_scenarios(file: &Path) -> anyhow::Result<Vec<Scenario>> {
 
 /// The algorithms that run a file: those it names, else that of its crate, else those that can
 /// parse the most of its lines.
-fn stages_for_file(path: &Path, script: &str) -> Vec<Stage> {
-    let declared_stages = script.lines().find_map(|line| {
+fn players_for_file(path: &Path, script: &str) -> Vec<Player> {
+    let declared_players = script.lines().find_map(|line| {
         let names = line.strip_prefix("algorithm ")?.split('#').next()?;
-        let stage = |name| STAGES.iter().find(|stage| stage.name == name).copied();
-        Some(names.split(' ').filter_map(stage).collect())
+        let player = |name| PLAYERS.iter().find(|player| player.name == name).copied();
+        Some(names.split(' ').filter_map(player).collect())
     });
     let testdata_dir = path
         .parent()
         .filter(|directory| directory.ends_with("testdata"));
-    let crate_stages = testdata_dir.and_then(|directory| {
+    let crate_players = testdata_dir.and_then(|directory| {
         let name = directory.parent()?.file_name()?;
-        let stage = STAGES.iter().find(|stage| name == stage.name)?;
-        Some(vec![*stage])
+        let player = PLAYERS.iter().find(|player| name == player.name)?;
+        Some(vec![*player])
     });
-    if let Some(stages) = declared_stages.or(crate_stages) {
-        return stages;
+    if let Some(players) = declared_players.or(crate_players) {
+        return players;
     }
-    let error_count = |stage: &Stage| (stage.parse_errors)(script).len();
-    let fewest_errors = STAGES.iter().map(error_count).min();
-    let best = STAGES
+    let error_count = |player: &Player| (player.parse_errors)(script).len();
+    let fewest_errors = PLAYERS.iter().map(error_count).min();
+    let best_players = PLAYERS
         .iter()
-        .filter(|stage| Some(error_count(stage)) == fewest_errors);
-    best.copied().collect()
+        .filter(|player| Some(error_count(player)) == fewest_errors);
+    best_players.copied().collect()
 }
 
 /// The text of a scenario file.
@@ -356,9 +367,9 @@ fn select_scenarios<'a>(
 /// All scenarios in the source tree, by directory and then by name.
 fn find_scenarios(root: &Path) -> anyhow::Result<Vec<Scenario>> {
     let mut found_scenarios = Vec::new();
-    let directories = STAGES
+    let directories = PLAYERS
         .iter()
-        .map(|stage| root.join(stage.name).join("testdata"));
+        .map(|player| root.join(player.name).join("testdata"));
     for directory in directories.chain([root.join(STORIES_DIR)]) {
         for file in scenario_files(&directory).map_err(refused)? {
             found_scenarios.extend(load_scenarios(&file)?);

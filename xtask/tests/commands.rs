@@ -84,8 +84,8 @@ fn text(bytes: &[u8]) -> &str {
 
 /// Command lines of the nodes that a process has started: each contains a directory with that
 /// process's id.
-fn node_command_lines(parent: u32) -> Vec<String> {
-    command_lines_containing(&format!("-{parent}-0/node-"))
+fn node_command_lines(parent_pid: u32) -> Vec<String> {
+    command_lines_containing(&format!("-{parent_pid}-0/node-"))
 }
 
 fn command_lines_containing(pattern: &str) -> Vec<String> {
@@ -261,13 +261,16 @@ fn a_range_of_seeds_begins_at_the_first_seed_and_includes_the_operator() {
         let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
         json["runs"][0].clone()
     };
-    let events = |run: &serde_json::Value| run["events"].as_u64().expect("a number");
-    let range = run(&["--first-seed", "700", "--seeds", "2"]);
-    let per_seed = ["700", "701"].map(|seed| events(&run(&["--seed", seed])));
-    assert_eq!(events(&range), per_seed[0] + per_seed[1]);
+    let event_count = |run: &serde_json::Value| run["events"].as_u64().expect("a number");
+    let range_run = run(&["--first-seed", "700", "--seeds", "2"]);
+    let events_per_seed = ["700", "701"].map(|seed| event_count(&run(&["--seed", seed])));
+    assert_eq!(
+        event_count(&range_run),
+        events_per_seed[0] + events_per_seed[1]
+    );
     assert!(
-        range["operator"]["disks_lost"].as_u64() > Some(0),
-        "{range}"
+        range_run["operator"]["disks_lost"].as_u64() > Some(0),
+        "{range_run}"
     );
 }
 
@@ -347,9 +350,11 @@ fn a_scenario_on_two_algorithms_is_labelled_and_drawn_for_each() {
 fn a_scenario_that_fails_is_not_drawn_and_warns() {
     let directory = TestDir::new();
     let [scenario, svg_path] = ["mine.txt", "mine.svg"].map(|name| directory.path().join(name));
-    let play = |expected: &str| {
-        let nodes = "algorithm twophase\nnodes 3\ndelay all 10ms\ndisk all takes 2ms\npass 30ms\n";
-        let text = format!("{nodes}begin a T b c\npass 100ms\nexpect outcome T {expected}\n");
+    let play = |expected_outcome: &str| {
+        let preamble =
+            "algorithm twophase\nnodes 3\ndelay all 10ms\ndisk all takes 2ms\npass 30ms\n";
+        let text =
+            format!("{preamble}begin a T b c\npass 100ms\nexpect outcome T {expected_outcome}\n");
         fs::write(&scenario, text).expect("the test directory is writable");
         let [scenario, svg_path] = [&scenario, &svg_path].map(|path| path.to_str().expect("text"));
         xtask(&["scenario", scenario, "--svg", svg_path])
@@ -434,11 +439,11 @@ fn a_killed_command_leaves_no_process_behind() {
     child.kill().expect("it runs");
     child.wait().expect("it exits");
     block_until("they end", || node_command_lines(pid).is_empty());
-    let leftover = directory
+    let leftover_dir = directory
         .path()
         .join("cluster")
         .join(format!("paxos-{pid}-0"));
-    assert!(leftover.exists(), "the nodes' files are elsewhere");
+    assert!(leftover_dir.exists(), "the nodes' files are elsewhere");
 }
 
 /// A build may replace the program during a measurement. Nodes that start later must still run the
@@ -497,7 +502,7 @@ fn compare_fails_only_for_regressions() {
     let sample = include_str!("../../bench/testdata/report.json");
     let mut report: serde_json::Value = serde_json::from_str(sample).expect("it is JSON");
     let run = report["runs"][0].clone();
-    let mut write = |name: &str, ops: f64| {
+    let mut write_report = |name: &str, ops: f64| {
         let runs = (0..7).map(|repetition| {
             let mut run = run.clone();
             run["repetition"] = repetition.into();
@@ -512,21 +517,26 @@ fn compare_fails_only_for_regressions() {
         fs::write(path.join("report.json"), report.to_string()).expect("there is room");
         path.to_str().expect("the path is text").to_owned()
     };
-    let (first, second) = (write("a", 10_000.0), write("b", 9_000.0));
+    let (fast_report, slow_report) = (write_report("a", 10_000.0), write_report("b", 9_000.0));
     let compare = |a: &str, b: &str| xtask(&["compare", a, b, "--fail-above", "5"]);
-    let regression = compare(&first, &second);
-    assert_eq!(regression.status.code(), Some(1));
-    assert!(text(&regression.stderr).contains("operations/s is 10.0 % worse"));
-    assert_eq!(compare(&first, &first).status.code(), Some(0));
-    assert_eq!(compare(&second, &first).status.code(), Some(0));
-    assert_eq!(xtask(&["compare", &first, &second]).status.code(), Some(0));
+    let regression_output = compare(&fast_report, &slow_report);
+    assert_eq!(regression_output.status.code(), Some(1));
+    assert!(text(&regression_output.stderr).contains("operations/s is 10.0 % worse"));
+    assert_eq!(compare(&fast_report, &fast_report).status.code(), Some(0));
+    assert_eq!(compare(&slow_report, &fast_report).status.code(), Some(0));
+    assert_eq!(
+        xtask(&["compare", &fast_report, &slow_report])
+            .status
+            .code(),
+        Some(0)
+    );
     report["runs"][0]["algorithm"] = "paxos".into();
-    let extra_report = format!("{second}/more.json");
+    let extra_report = format!("{slow_report}/more.json");
     fs::write(&extra_report, report.to_string()).expect("there is room");
-    let missing = compare(&extra_report, &second);
-    assert_eq!(missing.status.code(), Some(1));
-    assert!(text(&missing.stderr).contains("missing from the second report"));
-    assert_eq!(compare(&first, "/nowhere").status.code(), Some(2));
+    let missing_row_output = compare(&extra_report, &slow_report);
+    assert_eq!(missing_row_output.status.code(), Some(1));
+    assert!(text(&missing_row_output.stderr).contains("missing from the second report"));
+    assert_eq!(compare(&fast_report, "/nowhere").status.code(), Some(2));
 }
 
 /// All features of `--hosts`, with a local shell in place of ssh: programs and configurations are copied,
@@ -557,9 +567,11 @@ fn nodes_run_on_named_hosts_and_leave_nothing_there() {
     let line = "cluster --algorithm raft --duration 1 --warmup 0 --clients 4 --json \
                 --fault kill:leader@300ms+200ms --hosts";
     let args: Vec<&str> = line.split_whitespace().collect();
-    let out = directory.path().join("report");
+    let report_dir = directory.path().join("report");
     let extra_args = ["--ssh", ssh.to_str().expect("text"), "--out"];
-    let extra_args = extra_args.into_iter().chain([out.to_str().expect("text")]);
+    let extra_args = extra_args
+        .into_iter()
+        .chain([report_dir.to_str().expect("text")]);
     let run = |file: &str| {
         let all_args: Vec<&str> = args
             .iter()

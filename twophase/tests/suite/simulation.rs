@@ -38,16 +38,17 @@ mod planted {
     #[test]
     fn every_planted_bug_is_found_within_its_seeds() {
         for fault in PlantedBug::ALL {
-            let (seeds, presumption) = seed_budget_and_presumption(fault);
+            let (seed_budget, presumption) = seed_budget_and_presumption(fault);
             let plant = |options: &mut Options| {
                 options.fault = Some(fault);
                 options.presumption = presumption.unwrap_or(options.presumption);
             };
-            let violation = first_violation::<TwoPhase>(0..seeds, &Settings::default(), &plant);
+            let violation =
+                first_violation::<TwoPhase>(0..seed_budget, &Settings::default(), &plant);
             println!("{fault:?}: {violation:?}");
             assert!(
-                violation.is_some() || seeds == 0,
-                "{fault:?} survived {seeds} seeds"
+                violation.is_some() || seed_budget == 0,
+                "{fault:?} survived {seed_budget} seeds"
             );
         }
     }

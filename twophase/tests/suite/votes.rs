@@ -173,19 +173,19 @@ fn a_full_participant_sends_no_vote_that_it_would_forget() {
         let token = Token(1);
         cluster.ask(node, Request::Begin { token, work });
     }
-    let duplicate = cluster.network[2].clone();
+    let duplicate_message = cluster.network[2].clone();
     (0..3).for_each(|_| {
         cluster.deliver_to(3);
     });
     cluster.expire(3, Timer::Outcome(first(1)));
     cluster.settle();
-    cluster.network.push(duplicate);
+    cluster.network.push(duplicate_message);
     cluster.settle();
-    let foreign = Transaction {
+    let foreign_transaction = Transaction {
         coordinator: NodeId(4),
         ..first(1)
     };
-    cluster.expire(3, Timer::Outcome(foreign));
+    cluster.expire(3, Timer::Outcome(foreign_transaction));
     cluster.settle();
 }
 

@@ -39,24 +39,24 @@ impl Library {
 
     pub(crate) fn types(&self) -> Vec<TypePaths> {
         let mut types = BTreeMap::<Id, TypePaths>::new();
-        for (public, item) in self.items().filter(|(_, item)| is_type(item)) {
+        for (public_item, item) in self.items().filter(|(_, item)| is_type(item)) {
             let paths = types.entry(item.id).or_default();
             let summary = self.description.paths.get(&item.id);
             paths.definition = summary.map(|summary| summary.path.join("::"));
-            paths.public.insert(declared_path(public));
+            paths.public.insert(declared_path(public_item));
         }
         types.into_values().collect()
     }
 
     pub(crate) fn lines(&self, names: &Names) -> BTreeSet<String> {
         let mut lines = BTreeSet::new();
-        for (public, item) in self.items() {
-            let line = names.normalize(&public.to_string());
+        for (public_item, item) in self.items() {
+            let line = names.normalize(&public_item.to_string());
             lines.insert(match &item.inner {
                 ItemEnum::Impl(block) if block.is_synthetic => sort_bounds(&line),
                 _ => line,
             });
-            let path = declared_path(public);
+            let path = declared_path(public_item);
             let name = names.normalize(&path);
             if is_type(item) && name != path {
                 lines.insert(format!("pub use {name} as {path}"));
@@ -96,8 +96,8 @@ impl Library {
         let items = self
             .api
             .items()
-            .filter_map(|public| Some((public, self.item(&public.id())?)));
-        items.filter(|(public, item)| match &item.inner {
+            .filter_map(|public_item| Some((public_item, self.item(&public_item.id())?)));
+        items.filter(|(public_item, item)| match &item.inner {
             ItemEnum::Impl(block) => match &block.trait_ {
                 // The bounds of an inherent block are part of its methods' signatures.
                 None => !block.generics.params.is_empty(),
@@ -106,7 +106,7 @@ impl Library {
             },
             // The trait fixes these signatures, and callers cannot tell an override from a default.
             ItemEnum::Function(_) | ItemEnum::AssocConst { .. } => {
-                let parent = public.parent_id().and_then(|id| self.item(&id));
+                let parent = public_item.parent_id().and_then(|id| self.item(&id));
                 !parent.is_some_and(|parent| matches!(&parent.inner, ItemEnum::Impl(block) if block.trait_.is_some()))
             }
             _ => true,

@@ -25,7 +25,7 @@ enum Mode {
 
 fn main() -> Result<()> {
     let arguments: Vec<_> = env::args().skip(1).collect();
-    let [mode, descriptions, directory] = &arguments[..] else {
+    let [mode, rustdoc_directory, listing_directory] = &arguments[..] else {
         bail!("usage: api-listing check|update|release RUSTDOC_DIRECTORY LISTING_DIRECTORY");
     };
     let mode = match mode.as_str() {
@@ -34,9 +34,12 @@ fn main() -> Result<()> {
         "release" => Mode::Release,
         _ => bail!("unknown mode `{mode}`: use check, update or release"),
     };
-    let libraries = read_all(descriptions, "json", Library::read)?;
-    ensure!(!libraries.is_empty(), "{descriptions} has no rustdoc JSON");
-    let mut listings = read_all(directory, "txt", |path| {
+    let libraries = read_all(rustdoc_directory, "json", Library::read)?;
+    ensure!(
+        !libraries.is_empty(),
+        "{rustdoc_directory} has no rustdoc JSON"
+    );
+    let mut listings = read_all(listing_directory, "txt", |path| {
         Listing::parse(&fs::read_to_string(path)?)
     })?;
     for name in libraries.keys() {
@@ -49,32 +52,32 @@ fn main() -> Result<()> {
         types(),
         &released_lines.flat_map(|line| names::paths(line)).collect(),
     );
-    let (mut broken, mut unrecorded) = (0, 0);
+    let (mut broken_count, mut unrecorded_count) = (0, 0);
     for (name, listing) in &mut listings {
         // A crate that is gone has lost all its items.
-        let current = libraries
+        let current_lines = libraries
             .get(name)
             .map(|library| library.lines(&names))
             .unwrap_or_default();
-        for line in listing.released.difference(&current) {
+        for line in listing.released.difference(&current_lines) {
             println!("removed or changed: {line}");
-            broken += 1;
+            broken_count += 1;
         }
-        let added = &current - &listing.released;
+        let added = &current_lines - &listing.released;
         for line in added.symmetric_difference(&listing.added) {
             if mode == Mode::Check {
                 println!("differs from {name}.txt: {line}");
             }
-            unrecorded += 1;
+            unrecorded_count += 1;
         }
         listing.added = added;
     }
     ensure!(
-        broken == 0,
+        broken_count == 0,
         "the released API has changed: restore the items above, as deprecated converters in `compat` if they no longer fit"
     );
     ensure!(
-        mode != Mode::Check || unrecorded == 0,
+        mode != Mode::Check || unrecorded_count == 0,
         "the listing is out of date: make new items private, or record them with `.ci/api update`"
     );
 
@@ -94,13 +97,15 @@ fn main() -> Result<()> {
     }
     if mode != Mode::Check {
         for (name, listing) in &listings {
-            let path = Path::new(directory).join(name).with_extension("txt");
+            let path = Path::new(listing_directory)
+                .join(name)
+                .with_extension("txt");
             fs::write(&path, listing.to_string())
                 .with_context(|| format!("cannot write {}", path.display()))?;
         }
     }
-    let count: usize = libraries.values().map(Library::current_item_count).sum();
-    println!("the released API is intact; {count} public items are not deprecated");
+    let item_count: usize = libraries.values().map(Library::current_item_count).sum();
+    println!("the released API is intact; {item_count} public items are not deprecated");
     Ok(())
 }
 

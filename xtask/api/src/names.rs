@@ -16,10 +16,13 @@ pub(crate) struct Names(BTreeMap<String, String>);
 
 impl Names {
     /// Names each type by its shortest released path, or else by its shortest path.
-    pub(crate) fn new(types: impl Iterator<Item = TypePaths>, released: &BTreeSet<&str>) -> Self {
+    pub(crate) fn new(
+        types: impl Iterator<Item = TypePaths>,
+        released_paths: &BTreeSet<&str>,
+    ) -> Self {
         let mut names = BTreeMap::new();
         for TypePaths { definition, public } in types {
-            let rank = |path: &&String| (!released.contains(path.as_str()), path.len());
+            let rank = |path: &&String| (!released_paths.contains(path.as_str()), path.len());
             if let Some(name) = public.iter().min_by_key(rank) {
                 names.extend(
                     public

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, process::Command};
 
-const RELEASED: &str = "
+const RELEASED_SOURCE: &str = "
     mod inner { #[derive(Clone)] pub struct Run { pub rate: u8 } impl Run { pub fn start(count: u8) {} } }
     pub mod report { pub use crate::inner::Run; }
     pub mod model { pub struct Run(u16); }
@@ -34,16 +34,20 @@ fn passes(mode: &str, source: &str, directory: &Path) -> bool {
         .success()
 }
 
-fn with_each_change(test: &str, changes: &[(&str, &str)], expected: &[(&str, bool)]) {
-    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(test);
+fn with_each_change(test_name: &str, changes: &[(&str, &str)], expected: &[(&str, bool)]) {
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(test_name);
     for (old, new) in changes {
-        assert!(RELEASED.contains(old));
+        assert!(RELEASED_SOURCE.contains(old));
         let _ = fs::remove_dir_all(&directory);
         fs::create_dir_all(&directory).unwrap();
-        assert!(passes("release", RELEASED, &directory));
-        let changed = RELEASED.replace(old, new);
-        for &(mode, verdict) in expected {
-            assert_eq!(passes(mode, &changed, &directory), verdict, "{mode}: {new}");
+        assert!(passes("release", RELEASED_SOURCE, &directory));
+        let changed = RELEASED_SOURCE.replace(old, new);
+        for &(mode, should_pass) in expected {
+            assert_eq!(
+                passes(mode, &changed, &directory),
+                should_pass,
+                "{mode}: {new}"
+            );
         }
     }
 }

@@ -16,7 +16,7 @@ thread_local! {
 }
 
 /// Calls a generic function for the algorithm of this name.
-macro_rules! on {
+macro_rules! for_algorithm {
     ($name:expr, $function:ident($($argument:expr),*)) => {
         match $name {
             "paxos" => $function::<paxos::Paxos>($($argument),*),
@@ -33,7 +33,7 @@ const ALGORITHMS: [&str; 5] = ["paxos", "multipaxos", "raft", "twophase", "three
 
 /// Facts about an algorithm that the page needs before it runs one.
 #[derive(Serialize)]
-struct Known {
+struct AlgorithmInfo {
     name: &'static str,
     /// Kinds of message.
     kinds: &'static [&'static str],
@@ -55,7 +55,7 @@ struct Property {
     source: &'static str,
 }
 
-fn describe_algorithm<A: Shown>() -> Result<Known, String> {
+fn describe_algorithm<A: Shown>() -> Result<AlgorithmInfo, String> {
     let bugs = A::bugs().into_iter().filter_map(|name| {
         let (text, source) = planted::bug(A::NAME, &name)?;
         Some(Bug { name, text, source })
@@ -65,7 +65,7 @@ fn describe_algorithm<A: Shown>() -> Result<Known, String> {
         let (text, source) = planted::property(A::NAME, name);
         Property { name, text, source }
     });
-    Ok(Known {
+    Ok(AlgorithmInfo {
         name: A::NAME,
         kinds: A::Message::KINDS,
         bugs: bugs.collect(),
@@ -82,7 +82,7 @@ fn json(value: &impl Serialize) -> Result<String, String> {
 }
 
 /// Calls a function with the run of this name.
-fn with<T>(name: &str, action: impl FnOnce(&mut Box<dyn Run>) -> T) -> Result<T, String> {
+fn with_run<T>(name: &str, action: impl FnOnce(&mut Box<dyn Run>) -> T) -> Result<T, String> {
     RUNS.with_borrow_mut(|runs| {
         let run = runs
             .get_mut(name)
@@ -91,7 +91,7 @@ fn with<T>(name: &str, action: impl FnOnce(&mut Box<dyn Run>) -> T) -> Result<T,
     })
 }
 
-fn span(millis: &str) -> Result<Duration, String> {
+fn parse_millis(millis: &str) -> Result<Duration, String> {
     let millis: f64 = millis
         .parse()
         .map_err(|_| format!("`{millis}` is not a duration"))?;
@@ -101,62 +101,62 @@ fn span(millis: &str) -> Result<Duration, String> {
     ))
 }
 
-fn execute(question: &str) -> Result<String, String> {
-    let (head, body) = question.split_once('\n').unwrap_or((question, ""));
+fn execute(command: &str) -> Result<String, String> {
+    let (head, body) = command.split_once('\n').unwrap_or((command, ""));
     let words: Vec<&str> = head.split_whitespace().collect();
     match words.as_slice() {
         ["known"] => {
-            let all = ALGORITHMS
+            let descriptions = ALGORITHMS
                 .iter()
-                .map(|name| on!(*name, describe_algorithm()));
-            json(&all.collect::<Result<Vec<_>, _>>()?)
+                .map(|name| for_algorithm!(*name, describe_algorithm()));
+            json(&descriptions.collect::<Result<Vec<_>, _>>()?)
         }
         ["open", run, algorithm] => {
-            let live = on!(*algorithm, open(body))?;
+            let live = for_algorithm!(*algorithm, open(body))?;
             RUNS.with_borrow_mut(|runs| runs.insert((*run).to_owned(), live));
-            json(&with(run, |run| run.take_updates())?)
+            json(&with_run(run, |run| run.take_updates())?)
         }
-        ["play", run] => json(&with(run, |run| {
+        ["play", run] => json(&with_run(run, |run| {
             body.lines().for_each(|line| run.play(line));
             run.take_updates()
         })?),
         ["pass", run, millis] => {
-            let span = span(millis)?;
-            json(&with(run, |run| {
-                run.pass(span);
+            let duration = parse_millis(millis)?;
+            json(&with_run(run, |run| {
+                run.pass(duration);
                 run.take_updates()
             })?)
         }
-        ["script", run] => json(&with(run, |run| run.script())?),
+        ["script", run] => json(&with_run(run, |run| run.script())?),
         ["until", run, millis] => {
-            let time = span(millis)?;
-            json(&with(run, |run| run.until(time))?)
+            let time = parse_millis(millis)?;
+            json(&with_run(run, |run| run.until(time))?)
         }
-        ["transcript", run] => json(&with(run, |run| run.transcript())?),
+        ["transcript", run] => json(&with_run(run, |run| run.transcript())?),
         ["hunt", algorithm, words @ ..] => {
             let seed = Seed::read(words)?;
-            json(&on!(*algorithm, hunt(&seed))?)
+            json(&for_algorithm!(*algorithm, hunt(&seed))?)
         }
         ["seed", algorithm, words @ ..] => {
             let seed = Seed::read(words)?;
-            json(&on!(*algorithm, replay_seed(&seed))?)
+            json(&for_algorithm!(*algorithm, replay_seed(&seed))?)
         }
         _ => Err(format!("`{head}` is not a command")),
     }
 }
 
-fn hunt<A: Shown>(seed: &Seed) -> Result<hunt::Hunted, String> {
+fn hunt<A: Shown>(seed: &Seed) -> Result<hunt::SearchResult, String> {
     hunt::hunt::<A>(seed)
 }
 
-fn replay_seed<A: Shown>(seed: &Seed) -> Result<hunt::Shot, String> {
+fn replay_seed<A: Shown>(seed: &Seed) -> Result<hunt::SeedReplay, String> {
     hunt::show::<A>(seed)
 }
 
 /// Executes a command and returns JSON; `{"error": "…"}` on failure.
 #[must_use]
-pub fn answer(question: &str) -> String {
-    execute(question).unwrap_or_else(|error| {
+pub fn answer(command: &str) -> String {
+    execute(command).unwrap_or_else(|error| {
         let error = BTreeMap::from([("error", error)]);
         json(&error).unwrap_or_default()
     })

@@ -13,7 +13,7 @@ use serde::Serialize;
 use std::{cell::RefCell, rc::Rc};
 
 /// The maximum number of events shown for a seed. If there are more, the last ones are kept.
-const EVENTS: usize = 12_000;
+const EVENTS_MAX: usize = 12_000;
 
 /// A seed and the settings of its run.
 #[derive(Clone, Debug)]
@@ -95,7 +95,7 @@ impl Seed {
 
 /// Result of running some seeds.
 #[derive(Serialize, Debug)]
-pub(crate) struct Hunted {
+pub(crate) struct SearchResult {
     /// The arguments that replay the minimised seed.
     #[serde(skip_serializing_if = "Option::is_none")]
     found: Option<String>,
@@ -107,14 +107,15 @@ pub(crate) struct Hunted {
 }
 
 /// Runs one seed. If it breaks a property, it is minimised.
-pub(crate) fn hunt<A: Shown>(seed: &Seed) -> Result<Hunted, String> {
+pub(crate) fn hunt<A: Shown>(seed: &Seed) -> Result<SearchResult, String> {
     if let Some(bug) = &seed.bug {
         A::plant(&mut A::Options::default(), bug)?;
     }
     let outcome = seed.run::<A>(None);
-    let broken = outcome.violation.clone();
-    let Some(violation) = broken.filter(|violation| violation.property != "liveness") else {
-        return Ok(Hunted {
+    let violation_found = outcome.violation.clone();
+    let Some(violation) = violation_found.filter(|violation| violation.property != "liveness")
+    else {
+        return Ok(SearchResult {
             found: None,
             seed: None,
             property: String::new(),
@@ -122,23 +123,24 @@ pub(crate) fn hunt<A: Shown>(seed: &Seed) -> Result<Hunted, String> {
         });
     };
     let rerun = |settings: &Settings| {
-        let smaller = Seed {
+        let smaller_seed = Seed {
             settings: settings.clone(),
             ..seed.clone()
         };
-        smaller.run::<A>(None)
+        smaller_seed.run::<A>(None)
     };
     let minimal = minimise(&seed.settings, &rerun);
-    let small = minimal.map_or_else(|| seed.settings.clone(), |minimal| minimal.settings);
-    let small = Seed {
+    let minimal_settings =
+        minimal.map_or_else(|| seed.settings.clone(), |minimal| minimal.settings);
+    let minimal_seed = Seed {
         settings: Settings {
             trace: false,
-            ..small
+            ..minimal_settings
         },
         ..seed.clone()
     };
-    Ok(Hunted {
-        found: Some(small.words()),
+    Ok(SearchResult {
+        found: Some(minimal_seed.words()),
         seed: Some(seed.number),
         property: violation.property.to_owned(),
         detail: violation.detail,
@@ -147,7 +149,7 @@ pub(crate) fn hunt<A: Shown>(seed: &Seed) -> Result<Hunted, String> {
 
 /// A whole run of a seed.
 #[derive(Serialize, Debug)]
-pub(crate) struct Shot {
+pub(crate) struct SeedReplay {
     now: f64,
     nodes: u16,
     /// Events at the beginning that were left out.
@@ -165,24 +167,24 @@ pub(crate) struct Shot {
 }
 
 /// Runs a seed and shows it.
-pub(crate) fn show<A: Shown>(seed: &Seed) -> Result<Shot, String> {
+pub(crate) fn show<A: Shown>(seed: &Seed) -> Result<SeedReplay, String> {
     if let Some(bug) = &seed.bug {
         A::plant(&mut A::Options::default(), bug)?;
     }
     let node_views = Rc::default();
-    let traced = Seed {
+    let traced_seed = Seed {
         settings: Settings {
             trace: true,
             ..seed.settings.clone()
         },
         ..seed.clone()
     };
-    let outcome = traced.run::<A>(Some(&node_views));
-    let skipped = outcome.trace.len().saturating_sub(EVENTS);
-    let expected = outcome.expected.is_some();
+    let outcome = traced_seed.run::<A>(Some(&node_views));
+    let skipped = outcome.trace.len().saturating_sub(EVENTS_MAX);
+    let is_expected = outcome.expected.is_some();
     let violation = outcome.violation.or(outcome.expected);
     let now = outcome.trace.last().map_or(0, |event| event.at.as_nanos());
-    Ok(Shot {
+    Ok(SeedReplay {
         now: millis(now),
         nodes: outcome.nodes as u16,
         skipped,
@@ -193,6 +195,6 @@ pub(crate) fn show<A: Shown>(seed: &Seed) -> Result<Shot, String> {
         operations: outcome.operations,
         property: violation.as_ref().map(|v| v.property.to_owned()),
         detail: violation.map_or(String::new(), |v| v.detail),
-        expected,
+        expected: is_expected,
     })
 }

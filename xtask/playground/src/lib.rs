@@ -14,19 +14,19 @@ mod view;
 use std::{cell::RefCell, panic, sync::Once};
 
 thread_local! {
-    static QUESTION: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
-    static ANSWER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
-    static PANIC: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+    static COMMAND_BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+    static RESPONSE_BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+    static PANIC_MESSAGE: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Reserves a buffer for a command of this length, and returns its address.
 #[allow(unsafe_code, reason = "the page calls it by its name")]
 #[unsafe(no_mangle)]
 pub extern "C" fn question(length: usize) -> *mut u8 {
-    QUESTION.with_borrow_mut(|question| {
-        question.clear();
-        question.resize(length, 0);
-        question.as_mut_ptr()
+    COMMAND_BUFFER.with_borrow_mut(|buffer| {
+        buffer.clear();
+        buffer.resize(length, 0);
+        buffer.as_mut_ptr()
     })
 }
 
@@ -38,13 +38,13 @@ pub extern "C" fn ask() -> usize {
     HOOK.call_once(|| {
         // Panics are not caught here: the page reads the message and starts the program again.
         panic::set_hook(Box::new(|info| {
-            PANIC.with_borrow_mut(|text| *text = info.to_string().into_bytes());
+            PANIC_MESSAGE.with_borrow_mut(|text| *text = info.to_string().into_bytes());
         }));
     });
-    let question = QUESTION.take();
-    let response = command::answer(&String::from_utf8_lossy(&question));
+    let command_bytes = COMMAND_BUFFER.take();
+    let response = command::answer(&String::from_utf8_lossy(&command_bytes));
     let length = response.len();
-    ANSWER.set(response.into_bytes());
+    RESPONSE_BUFFER.set(response.into_bytes());
     length
 }
 
@@ -52,15 +52,15 @@ pub extern "C" fn ask() -> usize {
 #[allow(unsafe_code, reason = "the page calls it by its name")]
 #[unsafe(no_mangle)]
 pub extern "C" fn answer() -> *const u8 {
-    ANSWER.with_borrow(|response| response.as_ptr())
+    RESPONSE_BUFFER.with_borrow(|response| response.as_ptr())
 }
 
 /// Copies the last panic's message to the response buffer, and returns its length.
 #[allow(unsafe_code, reason = "the page calls it by its name")]
 #[unsafe(no_mangle)]
 pub extern "C" fn panicked() -> usize {
-    let text = PANIC.take();
+    let text = PANIC_MESSAGE.take();
     let length = text.len();
-    ANSWER.set(text);
+    RESPONSE_BUFFER.set(text);
     length
 }

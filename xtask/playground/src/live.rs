@@ -29,7 +29,7 @@ pub(crate) struct ViewRecorder {
     last: Vec<View>,
     reported: Vec<ReportedState>,
     /// Events that have been processed.
-    seen: usize,
+    events_processed: usize,
     pub(crate) changes: Vec<Change>,
 }
 
@@ -40,17 +40,19 @@ impl ViewRecorder {
             self.reported
                 .resize(node_index + 1, ReportedState::default());
         }
-        let node_events = &mut self.reported[node_index];
+        let reported_state = &mut self.reported[node_index];
         match &event.what {
             What::Told(text) if text.starts_with("Chosen") => {
-                node_events.chosen.extend(field(&plain(text), "instance: "));
+                reported_state
+                    .chosen
+                    .extend(field(&plain(text), "instance: "));
             }
             What::Told(text) if text.starts_with("Blocked") => {
-                node_events
+                reported_state
                     .blocked
                     .extend(field(&plain(text), "transaction: "));
             }
-            What::Crashed { .. } => *node_events = ReportedState::default(),
+            What::Crashed { .. } => *reported_state = ReportedState::default(),
             _ => {}
         }
     }
@@ -58,13 +60,13 @@ impl ViewRecorder {
     /// The disk contents of a node that is down. The disk does not record which entries are
     /// decided, so they keep the state that the node last knew.
     fn disk_cells<A: Shown>(&self, world: &World<A>, node: NodeId) -> Vec<Cell> {
-        let before = self.last.get(usize::from(node.0));
-        let before = before.map_or(&[][..], |view| &view.cells);
+        let previous_cells = self.last.get(usize::from(node.0));
+        let previous_cells = previous_cells.map_or(&[][..], |view| &view.cells);
         let mut cells = A::cells(world, node, &ReportedState::default(), Index(0));
         for cell in &mut cells {
             let is_match =
                 |previous: &&Cell| (&previous.at, &previous.text) == (&cell.at, &cell.text);
-            if let Some(previous) = before.iter().find(is_match) {
+            if let Some(previous) = previous_cells.iter().find(is_match) {
                 cell.state = previous.state;
             }
         }
@@ -73,10 +75,10 @@ impl ViewRecorder {
 
     fn record_view<A: Shown>(&mut self, world: &World<A>, node: NodeId) {
         let trace = world.trace();
-        for event in trace.get(self.seen..).unwrap_or_default() {
+        for event in trace.get(self.events_processed..).unwrap_or_default() {
             self.record_event(event);
         }
-        self.seen = trace.len();
+        self.events_processed = trace.len();
         let node_index = usize::from(node.0);
         if self.reported.len() <= node_index {
             self.reported
@@ -108,17 +110,17 @@ impl ViewRecorder {
 }
 
 /// The duration of a line that only advances time: `pass 1s`, or `breaks PROPERTY by pass 1s`.
-fn passes(line: &str) -> Option<Duration> {
+fn time_passed_by(line: &str) -> Option<Duration> {
     let step = line
         .strip_prefix("breaks ")
         .and_then(|rest| rest.split_once(" by "));
-    span(step.map_or(line, |(_, step)| step))
+    pass_duration(step.map_or(line, |(_, step)| step))
 }
 
 /// How much time a line lets pass, if it does nothing else.
-fn span(line: &str) -> Option<Duration> {
-    let span = line.trim().strip_prefix("pass ")?;
-    consensus_core::fault::duration(span).ok()
+fn pass_duration(line: &str) -> Option<Duration> {
+    let duration_text = line.trim().strip_prefix("pass ")?;
+    consensus_core::fault::duration(duration_text).ok()
 }
 
 /// The text after `name` in an event, up to the next comma.
@@ -135,7 +137,7 @@ pub(crate) fn watcher<A: Shown>(node_views: &Rc<RefCell<ViewRecorder>>) -> Watch
 
 /// The updates since the page's last request.
 #[derive(Serialize, Debug)]
-pub(crate) struct News {
+pub(crate) struct RunUpdates {
     /// Simulated milliseconds.
     now: f64,
     nodes: u16,
@@ -174,9 +176,9 @@ pub(crate) trait Run {
     /// Plays a line.
     fn play(&mut self, line: &str);
     /// Advances simulated time.
-    fn pass(&mut self, span: Duration);
+    fn pass(&mut self, duration: Duration);
     /// The updates since the last call.
-    fn take_updates(&mut self) -> News;
+    fn take_updates(&mut self) -> RunUpdates;
     /// The steps as a scenario file.
     fn script(&self) -> String;
     /// The steps up to a point in time.
@@ -198,7 +200,7 @@ pub(crate) struct Live<A: Shown> {
     recorder: Rc<RefCell<ViewRecorder>>,
     lines: Vec<Line>,
     /// The time elapsed so far in the last line, if that line advances time.
-    passed: Option<Duration>,
+    elapsed_in_line: Option<Duration>,
     /// Events that the page has received.
     events_sent: usize,
     failure: Option<Failure>,
@@ -214,7 +216,7 @@ impl<A: Shown> Live<A> {
             session,
             recorder: node_views,
             lines: Vec::new(),
-            passed: None,
+            elapsed_in_line: None,
             events_sent: 0,
             failure: None,
         };
@@ -230,11 +232,11 @@ impl<A: Shown> Live<A> {
             .map_or(0, |world| world.now().as_nanos())
     }
 
-    fn note(&mut self, result: Result<(), ScenarioError>) {
+    fn record_failure(&mut self, result: Result<(), ScenarioError>) {
         let Err(error) = result else { return };
         let properties = <A::Invariants as consensus_core::Invariants<A>>::PROPERTIES;
-        let starts = |property: &&&str| error.reason.starts_with(**property);
-        let property = properties.iter().find(starts).copied();
+        let is_named_in_error = |property: &&&str| error.reason.starts_with(**property);
+        let property = properties.iter().find(is_named_in_error).copied();
         self.failure = Some(Failure {
             line: error.line,
             text: error.text,
@@ -244,7 +246,7 @@ impl<A: Shown> Live<A> {
         });
     }
 
-    fn begin(&mut self, text: String) {
+    fn begin_line(&mut self, text: String) {
         self.lines.push(Line {
             text,
             started_at: self.now(),
@@ -258,43 +260,43 @@ impl<A: Shown> Run for Live<A> {
         if self.failure.is_some() {
             return;
         }
-        self.begin(line.trim().to_owned());
-        self.passed = span(line);
+        self.begin_line(line.trim().to_owned());
+        self.elapsed_in_line = pass_duration(line);
         let result = self.session.play(line);
-        self.note(result);
+        self.record_failure(result);
     }
 
-    fn pass(&mut self, span: Duration) {
+    fn pass(&mut self, duration: Duration) {
         if self.failure.is_some() {
             return;
         }
-        let Some(passed) = self.passed else {
-            return self.play(&format!("pass {span:?}"));
+        let Some(elapsed_in_line) = self.elapsed_in_line else {
+            return self.play(&format!("pass {duration:?}"));
         };
         // Keep a single line, even if the page advances time in many small steps.
-        self.passed = Some(passed + span);
+        self.elapsed_in_line = Some(elapsed_in_line + duration);
         if let Some(line) = self.lines.last_mut() {
-            line.text = format!("pass {:?}", passed + span);
+            line.text = format!("pass {:?}", elapsed_in_line + duration);
         }
-        let result = self.session.pass(span);
-        self.note(result);
+        let result = self.session.pass(duration);
+        self.record_failure(result);
     }
 
-    fn take_updates(&mut self) -> News {
+    fn take_updates(&mut self) -> RunUpdates {
         let trace = self.session.trace();
         let events = trace[self.events_sent..].iter().map(Event::of).collect();
         let since = std::mem::replace(&mut self.events_sent, trace.len());
-        let members = self
+        let node_count = self
             .session
             .world()
             .map_or(0, |world| world.members().count() as u16);
-        let pairs = (1..=members).flat_map(|a| (1..=members).map(move |b| (a, b)));
+        let pairs = (1..=node_count).flat_map(|a| (1..=node_count).map(move |b| (a, b)));
         let is_cut = |(a, b): &(u16, u16)| a != b && !self.session.is_open(NodeId(*a), NodeId(*b));
         let arrivals = self.session.arrivals().into_iter();
         let lines = self.lines.iter();
-        News {
+        RunUpdates {
             now: millis(self.now()),
-            nodes: members,
+            nodes: node_count,
             since,
             events,
             changes: std::mem::take(&mut self.recorder.borrow_mut().changes),
@@ -330,8 +332,12 @@ impl<A: Shown> Run for Live<A> {
             .iter()
             .rev()
             .find(|line| !line.is_empty() && !line.starts_with('#'));
-        let alive = ["pass ", "until converged", "expect", "breaks"];
-        if !last_step.is_some_and(|line| alive.iter().any(|end| line.starts_with(end))) {
+        let final_step_prefixes = ["pass ", "until converged", "expect", "breaks"];
+        if !last_step.is_some_and(|line| {
+            final_step_prefixes
+                .iter()
+                .any(|prefix| line.starts_with(prefix))
+        }) {
             lines.push("pass 0ns".to_owned());
         }
         lines.join("\n") + "\n"
@@ -346,8 +352,8 @@ impl<A: Shown> Run for Live<A> {
             }
             let has_failed = self.failure.is_some() && index + 1 == self.lines.len();
             let remaining = Duration::from_nanos(time - line.started_at);
-            match passes(&line.text) {
-                Some(span) if span > remaining => {
+            match time_passed_by(&line.text) {
+                Some(duration) if duration > remaining => {
                     lines.push(format!("pass {remaining:?}"));
                     break;
                 }

@@ -40,12 +40,12 @@ pub(crate) trait Shown: Algorithm<Options: 'static> + 'static {
     fn cells(
         world: &World<Self>,
         node: NodeId,
-        events: &ReportedState,
+        reported: &ReportedState,
         decided: Index,
     ) -> Vec<Cell>;
 
     /// The view of a node that is up.
-    fn node_view(&self, world: &World<Self>, node: NodeId, events: &ReportedState) -> View;
+    fn node_view(&self, world: &World<Self>, node: NodeId, reported: &ReportedState) -> View;
 }
 
 macro_rules! bugs {
@@ -76,7 +76,7 @@ macro_rules! bugs {
 }
 
 /// Log entries that the page can show.
-const CELLS: usize = 48;
+const CELLS_MAX: usize = 48;
 
 /// A log, rebuilt from its records.
 #[derive(Default)]
@@ -108,7 +108,7 @@ impl Log {
                 cell.state = "good";
             }
         }
-        let skipped = self.0.len().saturating_sub(CELLS);
+        let skipped = self.0.len().saturating_sub(CELLS_MAX);
         self.0.into_values().skip(skipped).collect()
     }
 }
@@ -134,7 +134,7 @@ impl Shown for raft::Raft {
         log.finish(decided)
     }
 
-    fn node_view(&self, world: &World<Self>, node: NodeId, events: &ReportedState) -> View {
+    fn node_view(&self, world: &World<Self>, node: NodeId, reported: &ReportedState) -> View {
         use consensus_core::Protocol as _;
         let status = self.status();
         View {
@@ -146,7 +146,7 @@ impl Shown for raft::Raft {
             },
             leads: status.role == raft::Role::Leader,
             epoch: format!("term {}", status.term),
-            cells: Self::cells(world, node, events, status.commit),
+            cells: Self::cells(world, node, reported, status.commit),
             ..View::default()
         }
     }
@@ -176,7 +176,7 @@ impl Shown for multipaxos::MultiPaxos {
         log.finish(decided)
     }
 
-    fn node_view(&self, world: &World<Self>, node: NodeId, events: &ReportedState) -> View {
+    fn node_view(&self, world: &World<Self>, node: NodeId, reported: &ReportedState) -> View {
         use consensus_core::Protocol as _;
         let status = self.status();
         View {
@@ -187,7 +187,7 @@ impl Shown for multipaxos::MultiPaxos {
             },
             leads: status.role == multipaxos::Role::Leader,
             epoch: format!("ballot {}", status.promised),
-            cells: Self::cells(world, node, events, status.chosen),
+            cells: Self::cells(world, node, reported, status.chosen),
             ..View::default()
         }
     }
@@ -197,7 +197,7 @@ impl Shown for paxos::Paxos {
     type Words = RegisterWords;
     bugs!(paxos::PlantedBug);
 
-    fn cells(world: &World<Self>, node: NodeId, events: &ReportedState, _: Index) -> Vec<Cell> {
+    fn cells(world: &World<Self>, node: NodeId, reported: &ReportedState, _: Index) -> Vec<Cell> {
         let mut instances: BTreeMap<String, Cell> = BTreeMap::new();
         for (_, record, durable) in world.records(node) {
             let (instance, ballot, value) = match record {
@@ -210,7 +210,7 @@ impl Shown for paxos::Paxos {
             };
             let label = instance.to_string();
             let cell = instances.entry(label.clone()).or_default();
-            cell.state = match events.chosen.contains(&label) {
+            cell.state = match reported.chosen.contains(&label) {
                 true => "good",
                 false => "open",
             };
@@ -223,7 +223,7 @@ impl Shown for paxos::Paxos {
         instances.into_values().collect()
     }
 
-    fn node_view(&self, world: &World<Self>, node: NodeId, events: &ReportedState) -> View {
+    fn node_view(&self, world: &World<Self>, node: NodeId, reported: &ReportedState) -> View {
         use consensus_core::Protocol as _;
         let is_proposing = self.status().proposals > 0;
         let records = world.records(node);
@@ -238,7 +238,7 @@ impl Shown for paxos::Paxos {
             epoch: promised
                 .max()
                 .map_or(String::new(), |ballot| format!("promised {ballot}")),
-            cells: Self::cells(world, node, events, Index(0)),
+            cells: Self::cells(world, node, reported, Index(0)),
             ..View::default()
         }
     }
@@ -246,9 +246,9 @@ impl Shown for paxos::Paxos {
 
 /// Transactions, rebuilt from the records of a participant or of their coordinator.
 #[derive(Default)]
-struct Parts(BTreeMap<Transaction, Cell>);
+struct TransactionCells(BTreeMap<Transaction, Cell>);
 
-impl Parts {
+impl TransactionCells {
     fn put(&mut self, transaction: Transaction, text: &str, state: &'static str, durable: bool) {
         let name = match transaction.boot.0 {
             0 | 1 => format!("T{}", transaction.sequence),
@@ -272,9 +272,9 @@ impl Parts {
         self.put(transaction, text, state, durable);
     }
 
-    fn finish(mut self, events: &ReportedState) -> Vec<Cell> {
+    fn finish(mut self, reported: &ReportedState) -> Vec<Cell> {
         for (transaction, cell) in &mut self.0 {
-            if cell.state == "open" && events.blocked.contains(&transaction.to_string()) {
+            if cell.state == "open" && reported.blocked.contains(&transaction.to_string()) {
                 cell.text = "blocked".to_owned();
                 cell.state = "bad";
             }
@@ -301,13 +301,13 @@ impl Shown for twophase::TwoPhase {
     type Words = CommitWords;
     bugs!(twophase::PlantedBug);
 
-    fn cells(world: &World<Self>, node: NodeId, events: &ReportedState, _: Index) -> Vec<Cell> {
+    fn cells(world: &World<Self>, node: NodeId, reported: &ReportedState, _: Index) -> Vec<Cell> {
         use twophase::Record;
-        let mut parts = Parts::default();
+        let mut cells = TransactionCells::default();
         for (_, record, durable) in world.records(node) {
             match record {
                 Record::Prepared { transaction, .. } => {
-                    parts.put(*transaction, "prepared", "open", durable);
+                    cells.put(*transaction, "prepared", "open", durable);
                 }
                 Record::Decided {
                     transaction,
@@ -318,27 +318,27 @@ impl Shown for twophase::TwoPhase {
                     transaction,
                     outcome,
                     ..
-                } => parts.record_outcome(*transaction, *outcome, durable),
+                } => cells.record_outcome(*transaction, *outcome, durable),
                 Record::Committed { transaction, .. } => {
-                    parts.record_outcome(*transaction, Outcome::Commit, durable);
+                    cells.record_outcome(*transaction, Outcome::Commit, durable);
                 }
                 Record::Aborted { transaction } => {
-                    parts.record_outcome(*transaction, Outcome::Abort, durable);
+                    cells.record_outcome(*transaction, Outcome::Abort, durable);
                 }
                 _ => {}
             }
         }
-        parts.finish(events)
+        cells.finish(reported)
     }
 
-    fn node_view(&self, world: &World<Self>, node: NodeId, events: &ReportedState) -> View {
+    fn node_view(&self, world: &World<Self>, node: NodeId, reported: &ReportedState) -> View {
         use consensus_core::Protocol as _;
         let is_leader = self.leader() == Some(node);
         View {
             role: role(is_leader),
             leads: is_leader,
             epoch: in_doubt_label(self.status().in_doubt.len()),
-            cells: Self::cells(world, node, events, Index(0)),
+            cells: Self::cells(world, node, reported, Index(0)),
             ..View::default()
         }
     }
@@ -348,13 +348,13 @@ impl Shown for threephase::ThreePhase {
     type Words = CommitWords;
     bugs!(threephase::PlantedBug);
 
-    fn cells(world: &World<Self>, node: NodeId, events: &ReportedState, _: Index) -> Vec<Cell> {
+    fn cells(world: &World<Self>, node: NodeId, reported: &ReportedState, _: Index) -> Vec<Cell> {
         use threephase::Record;
-        let mut parts = Parts::default();
+        let mut cells = TransactionCells::default();
         for (_, record, durable) in world.records(node) {
             match record {
                 Record::Voted { transaction, .. } => {
-                    parts.put(*transaction, "voted yes", "open", durable);
+                    cells.put(*transaction, "voted yes", "open", durable);
                 }
                 Record::Attempted {
                     transaction,
@@ -365,7 +365,7 @@ impl Shown for threephase::ThreePhase {
                         Outcome::Commit => "pre-committed",
                         Outcome::Abort => "pre-aborted",
                     };
-                    parts.put(*transaction, text, "open", durable);
+                    cells.put(*transaction, text, "open", durable);
                 }
                 Record::Decided {
                     transaction,
@@ -376,24 +376,24 @@ impl Shown for threephase::ThreePhase {
                     transaction,
                     outcome,
                     ..
-                } => parts.record_outcome(*transaction, *outcome, durable),
+                } => cells.record_outcome(*transaction, *outcome, durable),
                 Record::Committed { transaction, .. } => {
-                    parts.record_outcome(*transaction, Outcome::Commit, durable);
+                    cells.record_outcome(*transaction, Outcome::Commit, durable);
                 }
                 _ => {}
             }
         }
-        parts.finish(events)
+        cells.finish(reported)
     }
 
-    fn node_view(&self, world: &World<Self>, node: NodeId, events: &ReportedState) -> View {
+    fn node_view(&self, world: &World<Self>, node: NodeId, reported: &ReportedState) -> View {
         use consensus_core::Protocol as _;
         let is_leader = self.leader() == Some(node);
         View {
             role: role(is_leader),
             leads: is_leader,
             epoch: in_doubt_label(self.status().in_doubt.len()),
-            cells: Self::cells(world, node, events, Index(0)),
+            cells: Self::cells(world, node, reported, Index(0)),
             ..View::default()
         }
     }

@@ -119,24 +119,24 @@ pub(super) fn has_permanent_network_fault(faults: &Schedule) -> bool {
     })
 }
 
-/// Whether a cluster with `nodes` initial members must be available after the faults: `running`
+/// Whether a cluster with `nodes` initial members must be available after the faults: `running_count`
 /// reaches the number that the algorithm needs, and no fault separates the nodes. Earlier
 /// unavailability is no excuse.
 pub(super) fn can_serve(
     faults: &Schedule,
     nodes: u16,
-    running: usize,
-    needed: impl FnOnce(u16) -> usize,
+    running_count: usize,
+    nodes_needed: impl FnOnce(u16) -> usize,
 ) -> bool {
-    let count = |predicate: fn(&Fault) -> bool| {
+    let count_faults = |predicate: fn(&Fault) -> bool| {
         let specs = faults.faults.iter();
         specs.filter(|spec| predicate(&spec.fault)).count()
     };
-    let joined = count(|fault| matches!(fault, Fault::Add(_)));
-    let removed = count(|fault| matches!(fault, Fault::Remove(_)));
-    let members = (usize::from(nodes) + joined).saturating_sub(removed);
-    let needed = needed(u16::try_from(members).unwrap_or(u16::MAX));
-    running >= needed && !has_permanent_network_fault(faults)
+    let joined_count = count_faults(|fault| matches!(fault, Fault::Add(_)));
+    let removed_count = count_faults(|fault| matches!(fault, Fault::Remove(_)));
+    let members = (usize::from(nodes) + joined_count).saturating_sub(removed_count);
+    let nodes_needed = nodes_needed(u16::try_from(members).unwrap_or(u16::MAX));
+    running_count >= nodes_needed && !has_permanent_network_fault(faults)
 }
 
 /// How many of `members` nodes must be running for all written data to be readable.
@@ -248,14 +248,14 @@ fn describe_unfinished(audit: &Audit) -> Option<(Failure, String)> {
         let detail = "unchecked: no node reports its accounts".to_owned();
         return Some((Failure::Inconclusive, detail));
     }
-    let stuck = holdings
+    let stuck_holdings = holdings
         .iter()
         .find(|holdings| holdings.prepared_count > 0)?;
     configured_grace_period.map(|grace_period| {
         let detail = format!(
             "{} transactions are still prepared at node {}, {} s after the load, although every node is healthy",
-            stuck.prepared_count,
-            stuck.node,
+            stuck_holdings.prepared_count,
+            stuck_holdings.node,
             grace_period.as_secs()
         );
         (Failure::Violated, detail)
@@ -395,12 +395,12 @@ mod tests {
         assert!(!is_atomic(0, 0, &[]), "no node was asked");
     }
 
-    /// A client timed out on a transfer on account 8. Both nodes hold `on_7` and `on_8` transfers.
-    fn is_atomic_with_unknown_transfer(on_7: i64, on_8: i64) -> bool {
+    /// A client timed out on a transfer on account 8. Both nodes hold `transfers_on_7` and `transfers_on_8` transfers.
+    fn is_atomic_with_unknown_transfer(transfers_on_7: i64, transfers_on_8: i64) -> bool {
         let holdings_of = |node| {
-            let mut holdings = node_holdings(node, on_7, 0);
-            let delta = holdings.transfers[&7].0 / on_7;
-            holdings.transfers.insert(8, (delta * on_8, 0));
+            let mut holdings = node_holdings(node, transfers_on_7, 0);
+            let delta = holdings.transfers[&7].0 / transfers_on_7;
+            holdings.transfers.insert(8, (delta * transfers_on_8, 0));
             holdings
         };
         let audit = Audit {
@@ -503,7 +503,7 @@ mod tests {
     /// majority to the last fault failed.
     #[test]
     fn a_cluster_has_to_serve_while_a_majority_runs_together() {
-        for (fault, running, expected) in [
+        for (fault, running_count, expected) in [
             ("kill:leader@3s+1s", 3, true),
             ("kill:1@2s", 2, true),
             ("kill:1@2s", 1, false),
@@ -514,8 +514,8 @@ mod tests {
             ("remove:2@1s", 1, false),
         ] {
             let majority = |members| usize::from(members) / 2 + 1;
-            let is_available = can_serve(&schedule(fault), 3, running, majority);
-            assert_eq!(is_available, expected, "{fault}, {running} nodes run");
+            let is_available = can_serve(&schedule(fault), 3, running_count, majority);
+            assert_eq!(is_available, expected, "{fault}, {running_count} nodes run");
         }
         // A user's own algorithm may need all nodes.
         assert!(!can_serve(&schedule("kill:1@2s"), 3, 2, usize::from));

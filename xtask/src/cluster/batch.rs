@@ -47,9 +47,9 @@ impl Batch {
             ));
             let flags = parse_flags(arguments)?;
             let variants = catalogue.variants(&flags.algorithm, Defaults::Drop)?;
-            let mut planned = plan::build_plans(&flags, &variants, &[], hosts, seed)?;
-            plan::validate(&mut planned, &flags, catalogue)?;
-            plans.extend(planned);
+            let mut command_plans = plan::build_plans(&flags, &variants, &[], hosts, seed)?;
+            plan::validate(&mut command_plans, &flags, catalogue)?;
+            plans.extend(command_plans);
         }
         // Interleave the repetitions of different commands too.
         plans.sort_by_key(|plan| plan.repetition);
@@ -72,15 +72,17 @@ impl Batch {
         let flags = parse_flags(arguments)?;
         let plan = &plan::build_plans(&flags, &[raft::Raft::NAME], &[], &[], 0)?[0];
         let names = plan.links.region_names();
-        let mut items: Vec<_> = match &flags.nodes_at {
+        let mut region_items: Vec<_> = match &flags.nodes_at {
             Some(list) => list.split(',').map(str::to_owned).collect(),
             // A name also matches without its punctuation.
             None => names.iter().map(|name| name.replace(',', "")).collect(),
         };
-        let best = prediction::best_leader(plan).map(|best| best.region);
-        let index = names.iter().position(|name| Some(name) == best.as_ref());
-        items[..=index.unwrap_or(0)].rotate_right(1);
-        Ok(items)
+        let best_region = prediction::best_leader(plan).map(|best_region| best_region.region);
+        let index = names
+            .iter()
+            .position(|name| Some(name) == best_region.as_ref());
+        region_items[..=index.unwrap_or(0)].rotate_right(1);
+        Ok(region_items)
     }
 
     /// Checks that this machine can store the nodes' files, and without `hosts` their logs.

@@ -353,17 +353,17 @@ mod tests {
 
         fn start(&self) -> Child {
             loop {
-                let started = Child::start(
+                let start_result = Child::start(
                     2,
                     Command::new(self.directory.path().join("program")),
                     Path::new("none"),
                     &self.directory.path().join("log"),
                 );
-                match started {
+                match start_result {
                     // Another test forked while this file was being written, and has not called exec
                     // yet.
                     Err(error) if is_executable_busy(&error) => std::thread::yield_now(),
-                    started => return started.expect("it starts"),
+                    start_result => return start_result.expect("it starts"),
                 }
             }
         }
@@ -419,12 +419,12 @@ mod tests {
         let script = Script::new("slow", &body);
         let mut child = script.start();
         let pid = child.pid().expect("it runs here");
-        let cpu = async || proc::usage(pid).await.expect("it runs").cpu_time;
+        let cpu_time = async || proc::usage(pid).await.expect("it runs").cpu_time;
         time::pause();
-        let work = async {
+        let advance_clock = async {
             for _ in 0..5 {
-                let before = cpu().await;
-                while cpu().await == before {
+                let before = cpu_time().await;
+                while cpu_time().await == before {
                     std::thread::sleep(Duration::from_millis(2));
                 }
                 time::advance(TIMEOUT).await;
@@ -432,8 +432,8 @@ mod tests {
             time::resume();
             fs::write(script.directory.path().join("program.done"), "").expect("it is writable");
         };
-        let (ready, ()) = tokio::join!(biased; child.wait_until_ready(TIMEOUT), work);
-        assert_eq!(ready.expect("it is ready in the end").node, 2);
+        let (address, ()) = tokio::join!(biased; child.wait_until_ready(TIMEOUT), advance_clock);
+        assert_eq!(address.expect("it is ready in the end").node, 2);
     }
 
     #[tokio::test]

@@ -73,11 +73,11 @@ impl Costs {
 
     /// The ballots that all proposers have lost since `older`; none if they are not all known.
     pub(crate) fn lost_ballots(&self, older: &Self) -> Option<u64> {
-        let lost = self
+        let lost_ballots = self
             .deltas_since(older)
             .get(Inspection::LOST_BALLOTS)
             .copied();
-        lost.filter(|_| self.is_complete(older))
+        lost_ballots.filter(|_| self.is_complete(older))
     }
 
     /// The cost of each of `operations` since `older`.
@@ -97,10 +97,10 @@ impl Costs {
         }
         // A process that did work has used CPU time, so zero means that the kernel does not report
         // it.
-        let cpu = self.usage.cpu_time.saturating_sub(older.usage.cpu_time);
-        let cpu_us = match cpu.is_zero() || self.missing.usage || older.missing.usage {
+        let cpu_time = self.usage.cpu_time.saturating_sub(older.usage.cpu_time);
+        let cpu_us = match cpu_time.is_zero() || self.missing.usage || older.missing.usage {
             true => f64::NAN,
-            false => cpu.as_secs_f64() * 1e6 / operations as f64,
+            false => cpu_time.as_secs_f64() * 1e6 / operations as f64,
         };
         let mut costs = PerOperation::UNKNOWN;
         costs.messages = per_operation("messages");
@@ -155,15 +155,15 @@ fn counter_deltas<'a>(
 
 fn stages(counters: &Counters) -> Stages {
     let count = |name: &str| counters.get(name).copied().unwrap_or_default();
-    let mean = |stage: &str| {
+    let mean_us = |stage: &str| {
         let samples = count(&format!("{stage}_count"));
         if samples == 0 {
             return 0.0;
         }
         count(&format!("{stage}_ns")) as f64 / samples as f64 / 1000.0
     };
-    let (queue, sync, apply) = (mean("queue"), mean("sync"), mean("apply"));
-    let remainder = mean("total") - queue - sync - apply;
+    let (queue, sync, apply) = (mean_us("queue"), mean_us("sync"), mean_us("apply"));
+    let remainder = mean_us("total") - queue - sync - apply;
     Stages {
         queue,
         sync,

@@ -73,8 +73,8 @@ pub(crate) fn clusters_dir() -> PathBuf {
 /// # Errors
 /// A refusal that names the remedy, because the source tree may be read-only.
 pub(crate) fn create_dir(directory: &Path) -> anyhow::Result<()> {
-    let created = fs::create_dir_all(directory);
-    created.map_err(|error| {
+    let create_result = fs::create_dir_all(directory);
+    create_result.map_err(|error| {
         unsuitable_directory(format!("cannot create {}: {error}", directory.display()))
     })
 }
@@ -85,7 +85,7 @@ pub(crate) fn create_dir(directory: &Path) -> anyhow::Result<()> {
 /// A refusal that names the remedy.
 pub(super) fn check_storage(parent: &Path, durable: bool) -> anyhow::Result<()> {
     create_dir(parent)?;
-    let probe = TempDir::new(parent, "try").and_then(|directory| {
+    let probe_result = TempDir::new(parent, "try").and_then(|directory| {
         check_mode_preserved(directory.path())?;
         match durable {
             // Shared directories of virtual machines may not support this.
@@ -95,7 +95,7 @@ pub(super) fn check_storage(parent: &Path, durable: bool) -> anyhow::Result<()> 
             false => Ok(()),
         }
     });
-    probe.map_err(|error| unsuitable_directory(one_line(&error)))
+    probe_result.map_err(|error| unsuitable_directory(one_line(&error)))
 }
 
 /// Checks that a private directory has kept its mode. On a file system without permissions, other
@@ -140,13 +140,13 @@ pub(super) fn create_unique_dir(directory: &Path) -> io::Result<PathBuf> {
 ///
 /// # Errors
 /// A refusal for a leading `~`, which shells do not expand in `--out=~/reports`.
-pub(super) fn validate_out_dir(requested: &Path) -> anyhow::Result<&Path> {
-    match requested.to_string_lossy().starts_with('~') {
+pub(super) fn validate_out_dir(requested_dir: &Path) -> anyhow::Result<&Path> {
+    match requested_dir.to_string_lossy().starts_with('~') {
         true => Err(refusal(format!(
             "--out {}: `~` is not expanded: write the full path",
-            requested.display()
+            requested_dir.display()
         ))),
-        false => Ok(requested),
+        false => Ok(requested_dir),
     }
 }
 
@@ -266,16 +266,16 @@ mod tests {
 
     #[test]
     fn unexpanded_tilde_is_rejected() {
-        for requested in ["~/reports", "~", "~me/x"] {
-            let error = validate_out_dir(requested.as_ref())
-                .expect_err(requested)
+        for requested_dir in ["~/reports", "~", "~me/x"] {
+            let error = validate_out_dir(requested_dir.as_ref())
+                .expect_err(requested_dir)
                 .to_string();
             assert!(error.ends_with("write the full path"), "{error}");
         }
-        let requested = Path::new("./~");
+        let requested_dir = Path::new("./~");
         assert_eq!(
-            validate_out_dir(requested).expect("it says where"),
-            requested
+            validate_out_dir(requested_dir).expect("it says where"),
+            requested_dir
         );
     }
 

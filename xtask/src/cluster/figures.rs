@@ -153,11 +153,15 @@ pub(super) fn build_run_report(
     verdict
         .reasons
         .extend(observations.misplaced_leader_warning.clone());
-    let timed_out = Counts {
+    let counts_without_failures = Counts {
         failed: 0,
         ..counts
     };
-    if is_fault_free && plan.rate.is_none() && counts.done > 0 && overloaded(&timed_out).is_some() {
+    if is_fault_free
+        && plan.rate.is_none()
+        && counts.done > 0
+        && overloaded(&counts_without_failures).is_some()
+    {
         verdict.reasons.push(format!(
             "timed out: {} operations beside {} that completed. Nodes keep processing them, so the rate may be higher with a longer --timeout",
             counts.timeouts,
@@ -237,8 +241,8 @@ pub(super) fn too_few_clients_warning(run: &model::Run) -> Option<String> {
 }
 
 fn add_predictions(plan: &Plan, sites: &mut [model::Site]) {
-    for (site, planned) in sites.iter_mut().zip(&plan.sites) {
-        let predicted = predict(plan, planned);
+    for (site, planned_site) in sites.iter_mut().zip(&plan.sites) {
+        let predicted = predict(plan, planned_site);
         site.predicted_read_us = predicted.map(|prediction| prediction.read.as_micros() as u64);
         site.predicted_write_us = predicted.map(|prediction| prediction.write.as_micros() as u64);
     }
@@ -254,11 +258,11 @@ fn has_elections(plan: &Plan, contract: Contract) -> bool {
 /// Adds each fault's scheduled time, by which it is matched across runs. The actual time is later
 /// if the fault had to wait for the previous one.
 fn with_planned_times(plan: &Plan, mut faults: Vec<model::FaultReport>) -> Vec<model::FaultReport> {
-    let planned = plan.faults.reports();
+    let planned_faults = plan.faults.reports();
     // In a completed run all faults have begun, and both lists are in command-line order.
-    if planned.len() == faults.len() {
-        for (fault, planned) in faults.iter_mut().zip(planned) {
-            fault.planned_s = Some(planned.at_s);
+    if planned_faults.len() == faults.len() {
+        for (fault, planned_fault) in faults.iter_mut().zip(planned_faults) {
+            fault.planned_s = Some(planned_fault.at_s);
         }
     }
     faults
@@ -310,9 +314,9 @@ fn settings_only_run(plan: &Plan, contract: Contract) -> model::Run {
     run.options.clone_from(&plan.options);
     run.regions = plan.links.region_names().to_vec();
     run.swept.clone_from(&plan.swept_settings);
-    for (index, planned) in plan.sites.iter().enumerate() {
+    for (index, planned_site) in plan.sites.iter().enumerate() {
         let mut site = model::Site::default();
-        site.name.clone_from(&planned.name);
+        site.name.clone_from(&planned_site.name);
         site.clients = plan.clients_at(index);
         run.sites.push(site);
     }
@@ -367,8 +371,8 @@ mod tests {
         elections: impl Into<Option<u64>>,
     ) -> model::Run {
         let records = RecordShards::new(plan.window, false, 1);
-        for (ms, outcome, latency) in operations {
-            let intended = Duration::from_millis(ms);
+        for (start_ms, outcome, latency_ms) in operations {
+            let intended = Duration::from_millis(start_ms);
             records.issue(0, intended);
             let pending = Begun {
                 client: 0,
@@ -379,7 +383,7 @@ mod tests {
             };
             records.end(
                 pending,
-                intended + Duration::from_millis(latency),
+                intended + Duration::from_millis(latency_ms),
                 outcome,
                 None,
             );
@@ -462,13 +466,13 @@ mod tests {
     #[test]
     fn fault_report_has_its_scheduled_time() {
         let plan = plan("--fault add:4@2s --fault remove:leader@3s");
-        let mut injected = plan.faults.reports();
-        injected[1].at_s = 3.7;
+        let mut injected_faults = plan.faults.reports();
+        injected_faults[1].at_s = 3.7;
         let times = |faults: Vec<model::FaultReport>| -> Vec<_> {
             let faults = with_planned_times(&plan, faults).into_iter();
             faults.map(|fault| (fault.at_s, fault.planned_s)).collect()
         };
-        assert_eq!(times(injected), [(2.0, Some(2.0)), (3.7, Some(3.0))]);
+        assert_eq!(times(injected_faults), [(2.0, Some(2.0)), (3.7, Some(3.0))]);
         let failed_run = aborted_run(&plan, Contract::ReplicatedLog, "node 2 has ended");
         assert_eq!(failed_run.faults[1].planned_s, Some(3.0));
     }

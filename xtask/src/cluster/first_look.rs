@@ -30,10 +30,10 @@ mod tests {
     #[test]
     fn only_a_finished_report_suppresses_the_preview() {
         let parent = tempfile::tempdir().expect("a directory");
-        let report = parent.path().join("2026-12-24T10-00-00Z");
-        fs::create_dir(&report).expect("the directory of an unfinished report");
+        let report_dir = parent.path().join("2026-12-24T10-00-00Z");
+        fs::create_dir(&report_dir).expect("the directory of an unfinished report");
         assert!(!has_report(parent.path()));
-        fs::write(report.join("report.json"), "{}").expect("a report");
+        fs::write(report_dir.join("report.json"), "{}").expect("a report");
         assert!(has_report(parent.path()));
         assert!(!has_report(&parent.path().join("none")));
     }

@@ -41,8 +41,8 @@ pub(super) fn assign_files(
         Baseline::named(&plan.name).is_none()
             && (contract(&plan.name) != Contract::AtomicCommit || plan.shards.is_some())
     };
-    let count = plans.iter().filter(|plan| has_history(plan)).count();
-    if count == 0 {
+    let history_count = plans.iter().filter(|plan| has_history(plan)).count();
+    if history_count == 0 {
         return Err(refusal(
             "--history: twophase and threephase are checked by comparing account balances and have \
              no history; use another algorithm, or twophase with --shards",
@@ -65,13 +65,13 @@ pub(super) fn assign_files(
             "--history {file}: name a file in an existing directory"
         )));
     }
-    for (number, plan) in plans.iter_mut().enumerate() {
+    for (run_number, plan) in plans.iter_mut().enumerate() {
         if has_history(plan) {
             plan.checks_history = true;
-            let file = match count {
+            let file = match history_count {
                 1 => file.to_owned(),
-                _ if is_per_key => file.join(format!("{number:03}-{}/", plan.name)),
-                _ => numbered_path(file, number, &plan.name),
+                _ if is_per_key => file.join(format!("{run_number:03}-{}/", plan.name)),
+                _ => numbered_path(file, run_number, &plan.name),
             };
             if !is_per_key {
                 check_writable(&file)
@@ -111,9 +111,9 @@ fn check_writable(file: &Path) -> io::Result<()> {
     }
 }
 
-fn numbered_path(file: &Path, number: usize, algorithm: &str) -> PathBuf {
+fn numbered_path(file: &Path, run_number: usize, algorithm: &str) -> PathBuf {
     let mut name = file.file_stem().unwrap_or_default().to_owned();
-    name.push(format!("-{number:03}-{algorithm}"));
+    name.push(format!("-{run_number:03}-{algorithm}"));
     if let Some(extension) = file.extension() {
         name.push(".");
         name.push(extension);
@@ -214,8 +214,11 @@ fn register_calls(history: &[Entry]) -> Vec<Call> {
     calls.into_iter().map(|(_, call)| call).collect()
 }
 
-/// Each operation with the number of its key. `edn` formats the numbers of a key and a value.
-fn calls_by_key(history: &[Entry], edn: fn(usize, Option<usize>) -> String) -> Vec<(usize, Call)> {
+/// Each operation with the number of its key. `format_edn` formats the numbers of a key and a value.
+fn calls_by_key(
+    history: &[Entry],
+    format_edn: fn(usize, Option<usize>) -> String,
+) -> Vec<(usize, Call)> {
     let (mut keys, mut values) = (Interner::default(), Interner::default());
     let mut calls = Vec::with_capacity(history.len());
     for entry in history {
@@ -228,15 +231,15 @@ fn calls_by_key(history: &[Entry], edn: fn(usize, Option<usize>) -> String) -> V
         };
         let result = entry.outcome.as_ref().map(|outcome| match outcome {
             kv::Outcome::Value { version, value, .. } if *version != Version::ZERO => {
-                edn(key, Some(values.intern(value)))
+                format_edn(key, Some(values.intern(value)))
             }
-            _ => edn(key, written_value),
+            _ => format_edn(key, written_value),
         });
         let call = Call {
             client: entry.client,
             function,
             invoked_at: entry.invoked,
-            argument: edn(key, written_value),
+            argument: format_edn(key, written_value),
             completion: entry.returned.zip(result),
         };
         calls.push((key, call));
@@ -359,7 +362,7 @@ mod tests {
                 value,
             }),
         };
-        let timed_out = Entry {
+        let timed_out_write = Entry {
             client: 7,
             invoked: Time::from_nanos(3),
             returned: None,
@@ -369,7 +372,7 @@ mod tests {
             },
             outcome: None,
         };
-        let history = [read(5, 1, value), timed_out, read(1, 0, Bytes::new())];
+        let history = [read(5, 1, value), timed_out_write, read(1, 0, Bytes::new())];
         assert_eq!(
             lines(&register_calls(&history)),
             [
@@ -392,14 +395,14 @@ mod tests {
             operation,
             outcome,
         };
-        let absent = kv::Outcome::Value {
+        let absent_outcome = kv::Outcome::Value {
             position: 0,
             version: Version::ZERO,
             value: Bytes::new(),
         };
         let (key, value) = ("b".into(), "v".into());
         let history = [
-            entry(kv::Operation::Get { key: "a".into() }, Some(absent)),
+            entry(kv::Operation::Get { key: "a".into() }, Some(absent_outcome)),
             entry(kv::Operation::Put { key, value }, None),
         ];
         let parent = tempfile::tempdir().expect("a directory");

@@ -21,10 +21,10 @@ pub(super) async fn measure_cores(nodes: &Nodes) -> Option<f64> {
             .collect()
     };
     sleep(SETTLE_TIME).await;
-    let (started_at, before) = (Instant::now(), read_thread_times()?);
+    let (started_at, times_before) = (Instant::now(), read_thread_times()?);
     sleep(MEASUREMENT_WINDOW).await;
-    let (elapsed, after) = (started_at.elapsed(), read_thread_times()?);
-    if after
+    let (elapsed, times_after) = (started_at.elapsed(), read_thread_times()?);
+    if times_after
         .iter()
         .flat_map(SortedMap::values)
         .all(Duration::is_zero)
@@ -33,10 +33,10 @@ pub(super) async fn measure_cores(nodes: &Nodes) -> Option<f64> {
         return None;
     }
     let mut cpu_time = Duration::ZERO;
-    for (before, after) in before.iter().zip(after) {
-        for (thread, time) in after {
+    for (times_before, times_after) in times_before.iter().zip(times_after) {
+        for (thread, time) in times_after {
             // Threads that have exited meanwhile are skipped.
-            cpu_time += time.saturating_sub(before.get(&thread).copied().unwrap_or_default());
+            cpu_time += time.saturating_sub(times_before.get(&thread).copied().unwrap_or_default());
         }
     }
     Some(cpu_time.as_secs_f64() / elapsed.as_secs_f64())

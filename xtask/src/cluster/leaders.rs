@@ -25,9 +25,9 @@ impl Nodes {
     pub(crate) async fn leaders(&self) -> BTreeMap<u32, NodeId> {
         let mut leaders = BTreeMap::new();
         // Skip paused nodes: they do not respond, which would delay the next fault.
-        let (mut responsive, paused) = (self.running_nodes(), self.paused_nodes());
-        responsive.retain(|node| !paused.contains(node));
-        for node in responsive {
+        let (mut responsive_nodes, paused_nodes) = (self.running_nodes(), self.paused_nodes());
+        responsive_nodes.retain(|node| !paused_nodes.contains(node));
+        for node in responsive_nodes {
             let Some(inspection) = self.inspect(node).await else {
                 continue;
             };
@@ -46,8 +46,8 @@ impl Nodes {
 
     /// The highest election round that any node knows, per group. Omits groups that do not report
     /// one: those without elections, and shards.
-    pub(crate) async fn election_rounds(&self, groups: u32) -> ElectionRounds {
-        if groups > COUNTED_GROUPS_MAX {
+    pub(crate) async fn election_rounds(&self, group_count: u32) -> ElectionRounds {
+        if group_count > COUNTED_GROUPS_MAX {
             return ElectionRounds::new();
         }
         let mut requests = JoinSet::new();
@@ -55,7 +55,7 @@ impl Nodes {
             let operator = Arc::clone(self.operator());
             requests.spawn(async move {
                 let mut rounds = Vec::new();
-                for group in group_ids(groups) {
+                for group in group_ids(group_count) {
                     // A slow leader may not respond, but the other nodes know the rounds.
                     let Ok(text) = operator.group(group).inspect(node, TRANSFER_TIMEOUT).await
                     else {
@@ -78,10 +78,10 @@ impl Nodes {
     /// 1, because with uneven links the leader's location determines the latency. Several groups
     /// would move to their preferred nodes by themselves, but only after ten seconds, which is
     /// longer than most runs; their final placement is printed.
-    pub(crate) async fn spread_leaders(&self, groups: u32, node_count: u16) {
+    pub(crate) async fn spread_leaders(&self, group_count: u32, node_count: u16) {
         let nodes: Vec<_> = (1..=node_count).map(NodeId).collect();
         let mut transfers = JoinSet::new();
-        for group in group_ids(groups) {
+        for group in group_ids(group_count) {
             let operator = self.operator().group(group);
             let (target, timeout) = (
                 preferred_leader(group, &nodes),
@@ -92,7 +92,7 @@ impl Nodes {
                 .spawn(async move { operator.transfer_leadership(target, timeout).await.is_ok() });
         }
         transfers.join_all().await;
-        if groups == 1 {
+        if group_count == 1 {
             // A Multi-Paxos node that has granted a lease rejects a transfer to itself as busy. Only
             // the leader can end that lease early.
             if let Some(leader) = self.leader().await.filter(|leader| *leader != nodes[0]) {
@@ -110,7 +110,7 @@ impl Nodes {
             format!("node {node} leads {count}")
         };
         let descriptions: Vec<_> = nodes.iter().map(describe_node).collect();
-        crate::output::eshowln!("{groups} groups: {}", descriptions.join(", "));
+        crate::output::eshowln!("{group_count} groups: {}", descriptions.join(", "));
     }
 }
 
@@ -123,12 +123,12 @@ pub(crate) type ElectionRounds = BTreeMap<GroupId, u64>;
 /// The number of elections in all groups between two samples. `None` if either lacks a group's
 /// round.
 pub(crate) fn count_elections(
-    groups: u32,
+    group_count: u32,
     before: &ElectionRounds,
     after: &ElectionRounds,
 ) -> Option<u64> {
     let elections_in = |group| Some(after.get(&group)?.saturating_sub(*before.get(&group)?));
-    group_ids(groups).map(elections_in).sum()
+    group_ids(group_count).map(elections_in).sum()
 }
 
 /// A warning if a single group's leader is not node 1, as in other runs.

@@ -29,12 +29,12 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    /// Reads `--link` for a cluster of `nodes`.
+    /// Reads `--link` for a cluster of `node_count`.
     ///
     /// # Errors
     /// A refusal when it cannot be read, or names a planet with too few sites.
-    pub(crate) fn new(spec: Option<&str>, nodes: u16) -> anyhow::Result<Self> {
-        let mut links = vec![Vec::new(); nodes.into()];
+    pub(crate) fn new(spec: Option<&str>, node_count: u16) -> anyhow::Result<Self> {
+        let mut links = vec![Vec::new(); node_count.into()];
         let mut regions = None;
         let invalid = |reason: String| {
             let spec = spec.unwrap_or_default();
@@ -120,15 +120,15 @@ impl Links {
         }
         let peer = (b + 1).to_string();
         // The last command that covers the link decides. Both directions have the same delay.
-        let one_way = self.commands[a].iter().rev().find_map(|command| {
+        let one_way_delay = self.commands[a].iter().rev().find_map(|command| {
             match command.split_whitespace().collect::<Vec<_>>()[..] {
                 ["delay", value] => Some(value),
                 ["delay", selector, value] if selector == peer => Some(value),
                 _ => None,
             }
         });
-        let one_way = one_way.and_then(|value| duration(split_jitter(value).0).ok());
-        2 * one_way.unwrap_or_default()
+        let one_way_delay = one_way_delay.and_then(|value| duration(split_jitter(value).0).ok());
+        2 * one_way_delay.unwrap_or_default()
     }
 
     /// The longest round-trip time between two nodes, with jitter.
@@ -201,8 +201,8 @@ fn add_delays(links: &mut [Vec<String>], regions: &Regions) -> Result<(), String
     }
     for (node, commands) in links.iter_mut().enumerate() {
         for other in (0..node_count).filter(|other| *other != node) {
-            let one_way = regions.round_trip(node, other).as_micros() / 2;
-            commands.push(format!("delay {} {one_way}us", other + 1));
+            let one_way_us = regions.round_trip(node, other).as_micros() / 2;
+            commands.push(format!("delay {} {one_way_us}us", other + 1));
         }
     }
     Ok(())

@@ -69,7 +69,7 @@ pub(crate) fn for_run(
     if run.payload > SINGLE_PACKET_PAYLOAD_MAX {
         return Ok(None);
     }
-    let Some(writes) = run.writes_us else {
+    let Some(write_latencies_us) = run.writes_us else {
         return Ok(None);
     };
     let nodes = u16::try_from(run.nodes).map_err(|error| error.to_string())?;
@@ -88,7 +88,7 @@ pub(crate) fn for_run(
         syncs,
         sync_us,
         least_us: min_us,
-        ratio: writes.p50 as f64 / min_us,
+        ratio: write_latencies_us.p50 as f64 / min_us,
     }))
 }
 
@@ -129,13 +129,13 @@ struct ProbeFile {
 }
 
 impl ProbeFile {
-    /// Creates a file for writes of `bytes` each.
-    fn create(path: &Path, bytes: usize) -> io::Result<Self> {
+    /// Creates a file for writes of `write_bytes` each.
+    fn create(path: &Path, write_bytes: usize) -> io::Result<Self> {
         let file = RealFileSystem.create(path)?;
         let direct_file = RealFileSystem.open_direct(path);
         // Unlink the open file, so that it disappears with the process, even after Ctrl-C.
         std::fs::remove_file(path)?;
-        let mut buffer = vec![0; bytes + BLOCK_BYTES];
+        let mut buffer = vec![0; write_bytes + BLOCK_BYTES];
         // Some file systems compress.
         rand::fill(&mut buffer[..]);
         Ok(Self {
@@ -147,12 +147,12 @@ impl ProbeFile {
 
     /// Writes the block with this index. Returns the number of bytes written.
     fn write(&self, block_index: usize) -> io::Result<usize> {
-        let bytes = self.buffer.len() - BLOCK_BYTES;
+        let write_bytes = self.buffer.len() - BLOCK_BYTES;
         // Direct writes need that alignment.
         let aligned =
-            &self.buffer[self.buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES..][..bytes];
+            &self.buffer[self.buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES..][..write_bytes];
         let file = self.direct_file.as_ref().unwrap_or(&self.file);
-        file.write_at(aligned, (block_index * bytes) as u64)
+        file.write_at(aligned, (block_index * write_bytes) as u64)
     }
 }
 
@@ -166,8 +166,9 @@ pub(crate) fn disk_bandwidth(
     log_count: usize,
     duration: Duration,
 ) -> io::Result<f64> {
-    let path = |log| directory.join(format!("bandwidth-{}-{log}", std::process::id()));
-    let files = (0..log_count).map(|log| ProbeFile::create(&path(log), LARGE_WRITE_BYTES));
+    let path = |log_index| directory.join(format!("bandwidth-{}-{log_index}", std::process::id()));
+    let files =
+        (0..log_count).map(|log_index| ProbeFile::create(&path(log_index), LARGE_WRITE_BYTES));
     let files = files.collect::<io::Result<Vec<_>>>()?;
     let started_at = Instant::now();
     let fill = |probe: ProbeFile| {
@@ -182,7 +183,7 @@ pub(crate) fn disk_bandwidth(
         // Deleting the file takes time, too.
         Ok((bytes, started_at.elapsed()))
     };
-    let written: io::Result<Vec<_>> = std::thread::scope(|scope| {
+    let write_results: io::Result<Vec<_>> = std::thread::scope(|scope| {
         let spawn = |probe| scope.spawn(move || fill(probe));
         let writers: Vec<_> = files.into_iter().map(spawn).collect();
         let results = writers.into_iter().map(|writer| writer.join());
@@ -190,7 +191,7 @@ pub(crate) fn disk_bandwidth(
             .map(|result| result.map_err(|_| io::Error::other(PANIC_MESSAGE))?)
             .collect()
     });
-    let (bytes, times): (Vec<usize>, Vec<Duration>) = written?.into_iter().unzip();
+    let (bytes, times): (Vec<usize>, Vec<Duration>) = write_results?.into_iter().unzip();
     let elapsed = times.into_iter().max().unwrap_or(duration);
     Ok(bytes.into_iter().sum::<usize>() as f64 / elapsed.as_secs_f64())
 }
@@ -233,11 +234,11 @@ mod tests {
             let sync_time = Duration::from_micros(90);
             for_run(Catalogue::of::<Shipped>(), run, 60.0, sync_time).expect("it can be counted")
         };
-        for (algorithm, min) in [("raft", 210.0), ("paxos", 360.0), ("twophase", 300.0)] {
+        for (algorithm, floor_us) in [("raft", 210.0), ("paxos", 360.0), ("twophase", 300.0)] {
             run.algorithm = algorithm.to_owned();
             let floor = floor_of(&run).expect("it is an algorithm");
-            assert_eq!(floor.least_us, min, "{algorithm}");
-            assert_eq!(floor.ratio, 900.0 / min);
+            assert_eq!(floor.least_us, floor_us, "{algorithm}");
+            assert_eq!(floor.ratio, 900.0 / floor_us);
         }
         run.coordinator = Some("replicated".to_owned());
         assert_eq!(
@@ -246,12 +247,16 @@ mod tests {
             "its coordinator commits to a log of its own"
         );
         run.coordinator = None;
-        let mut reads = run.clone();
-        reads.writes_us = None;
-        assert_eq!(floor_of(&reads), None);
-        let mut large = run.clone();
-        large.payload = 65_536;
-        assert_eq!(floor_of(&large), None, "the echo returns the whole value");
+        let mut read_only_run = run.clone();
+        read_only_run.writes_us = None;
+        assert_eq!(floor_of(&read_only_run), None);
+        let mut large_payload_run = run.clone();
+        large_payload_run.payload = 65_536;
+        assert_eq!(
+            floor_of(&large_payload_run),
+            None,
+            "the echo returns the whole value"
+        );
         run.durability = Durability::Memory;
         assert_eq!(floor_of(&run).expect("it is an algorithm").least_us, 120.0);
         run.algorithm = "echo".to_owned();

@@ -171,8 +171,9 @@ async fn read_back(
     let unresponsive_allowance = u32::from(plan.nodes) / 2 * plan.window.timeout;
     let election_allowance = 3 * plan.election_timeout.unwrap_or_default();
     let timeout = READ_BACK_TIMEOUT + load.slack + election_allowance + unresponsive_allowance;
-    let unread = read_written(load, &plan.title(), timeout).await?;
-    let Some(unread) = unread.map(|keys| format!("{keys} could not be read at the end")) else {
+    let unread_keys = read_written(load, &plan.title(), timeout).await?;
+    let Some(unread_keys) = unread_keys.map(|keys| format!("{keys} could not be read at the end"))
+    else {
         return Ok((unobserved_reason, None));
     };
     let required_nodes = |members| audit::nodes_needed(plan, job.catalogue, members);
@@ -183,10 +184,10 @@ async fn read_back(
             nodes.running_nodes().len(),
             required_nodes,
         ) {
-            true => (Some(format!("unchecked: {unread}")), None),
+            true => (Some(format!("unchecked: {unread_keys}")), None),
             false => {
                 let warning = format!(
-                    "unread: {unread}, because of the faults; the loss of their last writes would go undetected"
+                    "unread: {unread_keys}, because of the faults; the loss of their last writes would go undetected"
                 );
                 (unobserved_reason, Some(warning))
             }
@@ -269,7 +270,7 @@ async fn preload_keys(load: &Arc<Load<Connections>>, title: &str) -> anyhow::Res
     let keys = load.workload.keys;
     let mut progress = Progress::new(format!("{title}, preloading keys"), keys, "keys");
     let started_at = Instant::now();
-    load::fill(load, &mut |written| progress.at(written, "")).await?;
+    load::fill(load, &mut |keys_written| progress.at(keys_written, "")).await?;
     progress.end(&format!(
         "{keys} keys written in {:.1} s, before anything is measured",
         started_at.elapsed().as_secs_f64()
@@ -292,7 +293,7 @@ async fn read_written(
             progress.at(keys_read as u64, "");
         }
     };
-    let unread = match load.groups.shards() {
+    let unread_keys = match load.groups.shards() {
         Some(_) => load::read_all(load, timeout, &mut on_progress).await?,
         None => load::read_written(load, timeout, &mut on_progress).await?,
     };
@@ -302,7 +303,7 @@ async fn read_written(
             started_at.elapsed().as_secs_f64()
         ));
     }
-    Ok(unread)
+    Ok(unread_keys)
 }
 
 /// Waits until the cluster serves.
@@ -355,7 +356,7 @@ async fn run_window(
         "ms",
     );
     monitor_until(load, nodes, &injector, &mut progress, window_start).await?;
-    let before = nodes.costs().await;
+    let costs_before = nodes.costs().await;
     let is_fault_free = plan.faults.faults.is_empty();
     let rounds_before = match is_fault_free {
         true => Some(nodes.election_rounds(plan.groups).await),
@@ -434,11 +435,11 @@ async fn run_window(
         }
     }
     monitor_until(load, nodes, &injector, &mut progress, window_end).await?;
-    let after = nodes.costs().await;
+    let costs_after = nodes.costs().await;
     let elections = match rounds_before {
-        Some(before) => {
-            let after = nodes.election_rounds(plan.groups).await;
-            leaders::count_elections(plan.groups, &before, &after)
+        Some(rounds_before) => {
+            let rounds_after = nodes.election_rounds(plan.groups).await;
+            leaders::count_elections(plan.groups, &rounds_before, &rounds_after)
         }
         None => None,
     };
@@ -447,8 +448,8 @@ async fn run_window(
     Ok(WindowResults {
         injector,
         recoveries: watcher.finish(),
-        costs_before: before,
-        costs_after: after,
+        costs_before,
+        costs_after,
         elections,
         leader_warning,
     })

@@ -91,7 +91,7 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
     let signals = interrupt::Handler::install()?;
     directories::check_storage(&clusters_dir(), keeps_logs)?;
     let directory = match &flags.out {
-        Some(requested) => ReportDir::from_flag(requested)?,
+        Some(requested_dir) => ReportDir::from_flag(requested_dir)?,
         None => ReportDir::new()?,
     };
     crate::output::eshowln!("seed {seed}");
@@ -167,10 +167,10 @@ impl ReportDir {
     /// Creates a directory named after the current time.
     pub(crate) fn new() -> anyhow::Result<Self> {
         let directory = clusters_dir().join(directories::utc_now());
-        let created = directories::create_unique_dir(&directory)
+        let create_result = directories::create_unique_dir(&directory)
             .with_context(|| create_error_message(&directory));
         Ok(Self {
-            path: created.map_err(refused)?,
+            path: create_result.map_err(refused)?,
             is_new: true,
         })
     }
@@ -179,8 +179,8 @@ impl ReportDir {
     ///
     /// # Errors
     /// A refusal when it cannot be made.
-    pub(crate) fn from_flag(requested: &Path) -> anyhow::Result<Self> {
-        let path = directories::validate_out_dir(requested)?.to_owned();
+    pub(crate) fn from_flag(requested_dir: &Path) -> anyhow::Result<Self> {
+        let path = directories::validate_out_dir(requested_dir)?.to_owned();
         let is_new = !path.exists();
         std::fs::create_dir_all(&path)
             .with_context(|| create_error_message(&path))
@@ -270,12 +270,12 @@ async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::R
         let job = run_set.job(plan, &parent);
         let (plan_runs, error) = match flags.search {
             // No rate is searched for a baseline.
-            Some(bound) if Baseline::named(&plan.name).is_none() => {
+            Some(latency_bound) if Baseline::named(&plan.name).is_none() => {
                 let SearchOutcome {
                     runs,
                     search,
                     error,
-                } = search::run(&job, bound).await;
+                } = search::run(&job, latency_bound).await;
                 searches.push(search);
                 (runs, error)
             }
@@ -382,12 +382,12 @@ fn sync_time(probe: SyncProbe) -> Option<Duration> {
 
 /// Adds the lower bound to every run whose syncs were timed.
 fn add_lower_bounds(catalogue: Catalogue, runs: &mut [Run], sync_times: &[Option<Duration>]) {
-    let Some(round_trip) = lower_bound::echo_round_trip_us(runs) else {
+    let Some(round_trip_us) = lower_bound::echo_round_trip_us(runs) else {
         return;
     };
-    for (run, sync) in runs.iter_mut().zip(sync_times) {
-        if let (true, Some(sync)) = (run.verdict.valid, sync) {
-            match lower_bound::for_run(catalogue, run, round_trip, *sync) {
+    for (run, sync_time) in runs.iter_mut().zip(sync_times) {
+        if let (true, Some(sync_time)) = (run.verdict.valid, sync_time) {
+            match lower_bound::for_run(catalogue, run, round_trip_us, *sync_time) {
                 Ok(floor) => run.floor = floor,
                 Err(error) => {
                     crate::output::eshowln!("warning: no floor for {}: {error}", run.algorithm)
@@ -433,7 +433,7 @@ mod tests {
     #[test]
     fn failed_sync_probe_only_omits_the_lower_bound() {
         let temp_dir = tempfile::tempdir().expect("a temporary directory");
-        let missing = temp_dir.path().join("gone");
-        assert_eq!(sync_time(SyncProbe::start(&missing)), None);
+        let missing_dir = temp_dir.path().join("gone");
+        assert_eq!(sync_time(SyncProbe::start(&missing_dir)), None);
     }
 }

@@ -311,14 +311,14 @@ impl Nodes {
         nodes: &[NodeId],
         simultaneously: bool,
     ) -> anyhow::Result<Vec<NodeId>> {
-        let (mut running, mut crashed_nodes) = (Vec::new(), Vec::new());
+        let (mut running_children, mut crashed_nodes) = (Vec::new(), Vec::new());
         for node in nodes {
-            running.push((*node, self.retire(*node).await?));
+            running_children.push((*node, self.retire(*node).await?));
         }
         let mut deadline = Instant::now() + CRASH_TIMEOUT + self.slack;
         loop {
             let had_no_crash = crashed_nodes.is_empty();
-            running.retain_mut(|(node, child)| {
+            running_children.retain_mut(|(node, child)| {
                 let has_exited = child.exit_description().is_some();
                 crashed_nodes.extend(has_exited.then_some(*node));
                 !has_exited
@@ -328,12 +328,12 @@ impl Nodes {
                 // another leader.
                 deadline = deadline.min(Instant::now() + CRASH_TIMEOUT);
             }
-            if running.is_empty() || Instant::now() >= deadline {
+            if running_children.is_empty() || Instant::now() >= deadline {
                 break;
             }
             sleep(Duration::from_millis(1)).await;
         }
-        for (_, mut child) in running {
+        for (_, mut child) in running_children {
             child.kill().await;
         }
         Ok(crashed_nodes)
@@ -413,8 +413,8 @@ impl Nodes {
     /// # Errors
     /// When it runs already, or does not start.
     pub(crate) async fn restart(&mut self, node: NodeId) -> anyhow::Result<()> {
-        let listening = self.begin_restart(node).await?;
-        self.admit(listening.await?).await.map(drop)
+        let listening_node = self.begin_restart(node).await?;
+        self.admit(listening_node.await?).await.map(drop)
     }
 
     /// The first half of a [restart](Self::restart). The future completes when the node has read

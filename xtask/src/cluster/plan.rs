@@ -327,16 +327,17 @@ pub(crate) fn build_plans(
             plan.workload.payload == *payload as usize && plan.clients == max_clients
         };
         if let Some(template) = templates.iter().find(matches) {
-            let planned = baselines.iter();
-            round_plans
-                .extend(planned.map(|(name, durability)| template.for_baseline(name, *durability)));
+            let baseline_specs = baselines.iter();
+            round_plans.extend(
+                baseline_specs.map(|(name, durability)| template.for_baseline(name, *durability)),
+            );
         }
     }
-    let repeated = (0..flags.repeat).flat_map(|repetition| {
+    let repeated_plans = (0..flags.repeat).flat_map(|repetition| {
         let plans = round_plans.iter().cloned();
         plans.map(move |plan| Plan { repetition, ..plan })
     });
-    Ok(repeated.collect())
+    Ok(repeated_plans.collect())
 }
 
 /// The `--nodes` that put one process into each region.
@@ -454,9 +455,9 @@ fn build_template(
     hosts: &[Spec],
     seed: u64,
 ) -> anyhow::Result<Plan> {
-    let measured = Duration::from_secs_f64(flags.duration);
-    let processes = process_count(point.nodes, flags.coordinator);
-    let faults = Schedule::new(&flags.fault, processes, measured)?;
+    let measured_time = Duration::from_secs_f64(flags.duration);
+    let node_process_count = process_count(point.nodes, flags.coordinator);
+    let faults = Schedule::new(&flags.fault, node_process_count, measured_time)?;
     if flags.durability == Durability::Memory && faults.restarts_nodes() {
         return Err(refusal(
             "--durability memory keeps nothing: a restarted node would have lost its promises, so nothing can be restarted",
@@ -468,14 +469,15 @@ fn build_template(
         ));
     }
     Hosts::validate_faults(hosts, &faults)?;
-    let mut links = Links::new(flags.link.as_deref(), processes)?;
+    let mut links = Links::new(flags.link.as_deref(), node_process_count)?;
     if let Some(regions) = regions {
         if faults.highest_added_node() > 0 {
             return Err(refusal(
                 "--fault add cannot be combined with --regions: the new node would have no region",
             ));
         }
-        links = links.with_regions(&regions.select(processes, flags.clients_at.as_deref())?)?;
+        links = links
+            .with_regions(&regions.select(node_process_count, flags.clients_at.as_deref())?)?;
     }
     let sites = match (point.proposers, flags.clients_at.as_deref()) {
         (Some(count), _) => sites::at_first_nodes(count, &links)?,
@@ -521,7 +523,7 @@ fn build_template(
         site_keys: flags.site_keys,
         window: Window {
             warmup: Duration::from_secs_f64(flags.warmup),
-            measured,
+            measured: measured_time,
             timeout: flags
                 .timeout
                 .map_or(DEFAULT_CLIENT_TIMEOUT, Duration::from_millis),

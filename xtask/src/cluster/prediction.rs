@@ -39,11 +39,11 @@ pub(super) fn best_leader(plan: &Plan) -> Option<BestLeader> {
         return None;
     }
     let mean_write_us = |leader| {
-        let writes = plan
+        let write_latencies = plan
             .sites
             .iter()
             .map(|site| Some(predict_with_leader(plan, site, leader)?.write));
-        let total: Option<Duration> = writes.sum();
+        let total: Option<Duration> = write_latencies.sum();
         Some(total?.checked_div(plan.sites.len() as u32)?.as_micros() as u64)
     };
     let regions = (1..).map(NodeId).zip(plan.links.region_names());
@@ -56,12 +56,12 @@ pub(super) fn best_leader(plan: &Plan) -> Option<BestLeader> {
 }
 
 fn predict_with_leader(plan: &Plan, site: &Site, leader: NodeId) -> Option<Prediction> {
-    let option = |name: &str| plan.options.get(name).map(String::as_str);
+    let option_value = |name: &str| plan.options.get(name).map(String::as_str);
     // A thrifty proposer does not choose its quorum by distance, and the phases of a sticky one
     // depend on which node wrote the key last.
     let is_modelled = plan.groups == 1
         && plan.faults.faults.is_empty()
-        && option("thrifty").or(option("sticky")).is_none();
+        && option_value("thrifty").or(option_value("sticky")).is_none();
     if !is_modelled || site.round_trip_max().is_zero() || !plan.is_local() {
         return None;
     }
@@ -72,15 +72,15 @@ fn predict_with_leader(plan: &Plan, site: &Site, leader: NodeId) -> Option<Predi
             .round_trip(usize::from(a.0) - 1, usize::from(b.0) - 1),
     };
     let quorum_rtt = |node: NodeId, phase: &str, confirmed_peer: Option<NodeId>| {
-        let size = option(phase).and_then(|size| size.parse().ok());
-        let size: usize = size.unwrap_or_else(|| majority(plan.nodes.into()));
+        let quorum_size = option_value(phase).and_then(|quorum_size| quorum_size.parse().ok());
+        let quorum_size: usize = quorum_size.unwrap_or_else(|| majority(plan.nodes.into()));
         let ack_delay = |peer| match confirmed_peer == Some(peer) {
             true => Duration::ZERO,
             false => round_trip(node, peer),
         };
         let mut times: Vec<_> = (1..=plan.nodes).map(NodeId).map(ack_delay).collect();
         times.sort_unstable();
-        times.get(size.checked_sub(1)?).copied()
+        times.get(quorum_size.checked_sub(1)?).copied()
     };
     let nearest = site.nearest_node();
     match plan.name.as_str() {
@@ -92,8 +92,8 @@ fn predict_with_leader(plan: &Plan, site: &Site, leader: NodeId) -> Option<Predi
         raft::Raft::NAME | multipaxos::MultiPaxos::NAME => {
             let commit_latency = quorum_rtt(leader, "phase2", None)?;
             // A follower's request counts towards the quorum that confirms its read.
-            let reader = (option("reads") == Some("follower")).then_some(nearest);
-            let leader_rtt = match option("reads") {
+            let reader = (option_value("reads") == Some("follower")).then_some(nearest);
+            let leader_rtt = match option_value("reads") {
                 Some("follower") => site.round_trip(nearest) + round_trip(nearest, leader),
                 _ => site.round_trip(leader),
             };

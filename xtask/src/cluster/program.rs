@@ -95,8 +95,8 @@ mod tests {
             let time = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
             file.set_modified(time).expect("the file is ours");
         };
-        let escaped = source.to_str().expect("it is text").replace(' ', "\\ ");
-        let dep_file = format!("program: {escaped}\n");
+        let escaped_source = source.to_str().expect("it is text").replace(' ', "\\ ");
+        let dep_file = format!("program: {escaped_source}\n");
         fs::write(directory.path().join("program.d"), dep_file)
             .expect("the test directory is writable");
         set_mtime(source, 10);

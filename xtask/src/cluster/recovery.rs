@@ -112,17 +112,17 @@ impl Timeline {
             let is_target = |leader| timeline.targets.contains(&NodeId(leader));
             timeline.previous_leader.is_some_and(is_target) || timeline.detected_at.is_some()
         };
-        let affected: Vec<_> = timelines.iter().filter(is_affected).copied().collect();
+        let affected_timelines: Vec<_> = timelines.iter().filter(is_affected).copied().collect();
         Some(Self {
-            detected_at: latest_time(&affected, |timeline| timeline.detected_at),
-            elected_at: latest_time(&affected, |timeline| timeline.elected_at),
+            detected_at: latest_time(&affected_timelines, |timeline| timeline.detected_at),
+            elected_at: latest_time(&affected_timelines, |timeline| timeline.elected_at),
             caught_up_at: latest_time(&timelines, |timeline| timeline.caught_up_at),
             ..(*timelines.first()?).clone()
         })
     }
 
     fn recovery(&self, outage: Option<Duration>, resolution: Duration) -> Option<Recovery> {
-        let ms = |span: Duration| span.as_secs_f64() * 1000.0;
+        let to_ms = |span: Duration| span.as_secs_f64() * 1000.0;
         let recovered_at = outage.map(|outage| self.injected_at + outage);
         // A node that completed an operation was leader by then, even if it was polled later.
         let clamp = |time: Option<Duration>| {
@@ -131,7 +131,7 @@ impl Timeline {
         };
         let (detected_at, elected_at) = (clamp(self.detected_at), clamp(self.elected_at));
         let ms_between =
-            |from: Duration, to: Option<Duration>| to.map(|to| ms(to.saturating_sub(from)));
+            |from: Duration, to: Option<Duration>| to.map(|to| to_ms(to.saturating_sub(from)));
         let recovery = Recovery {
             detect_ms: ms_between(self.injected_at, detected_at),
             elect_ms: detected_at.and_then(|detected_at| ms_between(detected_at, elected_at)),
@@ -142,7 +142,7 @@ impl Timeline {
             catch_up_ms: self
                 .catch_up_start
                 .and_then(|(catch_up_start, _)| ms_between(catch_up_start, self.caught_up_at)),
-            resolution_ms: ms(resolution),
+            resolution_ms: to_ms(resolution),
         };
         let is_observed = recovery.detect_ms.or(recovery.catch_up_ms).is_some();
         is_observed.then_some(recovery)
@@ -173,15 +173,15 @@ impl WatcherState {
     /// Stops attributing leader changes to the faults from which service has recovered. Their
     /// targets may still catch up.
     fn supersede_recovered(&mut self, has_recovered: impl Fn(usize) -> bool) {
-        for ((fault, _), timeline) in &mut self.timelines {
-            timeline.is_superseded |= has_recovered(*fault);
+        for ((fault_index, _), timeline) in &mut self.timelines {
+            timeline.is_superseded |= has_recovered(*fault_index);
         }
     }
 
     /// Whether any phase is still open.
     fn has_open_phase(&self, outages: &Outages) -> bool {
-        self.timelines.iter().any(|((fault, _), timeline)| {
-            !outages.is_back(*fault)
+        self.timelines.iter().any(|((fault_index, _), timeline)| {
+            !outages.is_back(*fault_index)
                 || (timeline.catch_up_start.is_some() && timeline.caught_up_at.is_none())
         })
     }
@@ -221,28 +221,30 @@ impl RecoveryWatcher {
     /// until then.
     pub(crate) fn on_fault(
         &mut self,
-        fault: usize,
+        fault_index: usize,
         injected_at: Duration,
         targets: Vec<NodeId>,
-        before: &BTreeMap<u32, NodeId>,
+        previous_leaders: &BTreeMap<u32, NodeId>,
     ) {
         let timeline = Timeline {
             injected_at,
             targets,
             ..Timeline::default()
         };
-        let leaders = before
+        let leaders = previous_leaders
             .iter()
             .map(|(group, leader)| (*group, Some(leader.0)));
         // A node with a single group reports it as group 0.
-        let leaderless = before.is_empty().then_some((0, None));
-        let timelines = leaders.chain(leaderless).map(|(group, before)| {
-            let timeline = Timeline {
-                previous_leader: before,
-                ..timeline.clone()
-            };
-            ((fault, group), timeline)
-        });
+        let leaderless_group = previous_leaders.is_empty().then_some((0, None));
+        let timelines = leaders
+            .chain(leaderless_group)
+            .map(|(group, previous_leader)| {
+                let timeline = Timeline {
+                    previous_leader,
+                    ..timeline.clone()
+                };
+                ((fault_index, group), timeline)
+            });
         let mut state = lock(&self.state);
         state.supersede_recovered(|earlier_fault| self.outages.is_back(earlier_fault));
         state.timelines.extend(timelines);
@@ -253,7 +255,7 @@ impl RecoveryWatcher {
     /// Follows the transactions that are now undecided at `survivors`, until they end.
     pub(crate) fn watch_in_doubt(
         &mut self,
-        fault: usize,
+        fault_index: usize,
         injected_at: Duration,
         survivors: Vec<NodeId>,
     ) {
@@ -263,20 +265,22 @@ impl RecoveryWatcher {
             self.in_doubt_tasks.spawn(in_doubt::poll(
                 Arc::clone(&self.operator),
                 node,
-                move |transactions, locks| {
+                move |transactions, lock_count| {
                     let mut state = lock(&state);
-                    let tracker = state.in_doubt.entry(fault).or_default();
-                    tracker.observe(node, injected_at.elapsed(), transactions, locks)
+                    let tracker = state.in_doubt.entry(fault_index).or_default();
+                    tracker.observe(node, injected_at.elapsed(), transactions, lock_count)
                 },
             ));
         }
     }
 
     /// Records that a fault's targets are back.
-    pub(crate) fn on_targets_returned(&mut self, fault: usize) {
+    pub(crate) fn on_targets_returned(&mut self, fault_index: usize) {
         let time = self.started_at.elapsed();
         let mut state = lock(&self.state);
-        let timelines = state.timelines.range_mut((fault, 0)..(fault + 1, 0));
+        let timelines = state
+            .timelines
+            .range_mut((fault_index, 0)..(fault_index + 1, 0));
         for (_, timeline) in timelines.filter(|(_, timeline)| !timeline.targets.is_empty()) {
             timeline.catch_up_start = Some((time, None));
             timeline.lagging_targets.clone_from(&timeline.targets);
@@ -373,14 +377,16 @@ pub(crate) struct Recoveries(Arc<Mutex<WatcherState>>);
 
 impl Recoveries {
     /// The transactions that a fault left in doubt; `None` if no participant reported them.
-    pub(crate) fn in_doubt(&self, fault: usize) -> Option<InDoubt> {
-        Some(lock(&self.0).in_doubt.get(&fault)?.report())
+    pub(crate) fn in_doubt(&self, fault_index: usize) -> Option<InDoubt> {
+        Some(lock(&self.0).in_doubt.get(&fault_index)?.report())
     }
 
     /// The recovery from a fault; `outage` is the outage that it caused.
-    pub(crate) fn for_fault(&self, fault: usize, outage: Option<Away>) -> Option<Recovery> {
+    pub(crate) fn for_fault(&self, fault_index: usize, outage: Option<Away>) -> Option<Recovery> {
         let state = lock(&self.0);
-        let timelines = state.timelines.range((fault, 0)..(fault + 1, 0));
+        let timelines = state
+            .timelines
+            .range((fault_index, 0)..(fault_index + 1, 0));
         let mut timeline = Timeline::merge(timelines.map(|(_, timeline)| timeline))?;
         // A restart or membership change interrupts service only after a delay.
         timeline.injected_at = outage.map_or(timeline.injected_at, |outage| outage.since);
@@ -400,9 +406,9 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    const fn sample(time: u64, node: u16, leader: Option<u16>, applied: u64) -> Sample {
+    const fn sample(time_ms: u64, node: u16, leader: Option<u16>, applied: u64) -> Sample {
         Sample {
-            received_at: ms(time),
+            received_at: ms(time_ms),
             node: NodeId(node),
             leader,
             applied,

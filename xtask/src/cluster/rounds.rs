@@ -26,18 +26,18 @@ pub(super) fn split(mut plans: Vec<Plan>, contract: impl Fn(&str) -> Contract) -
         // The warm-up is too short to touch every key, and Paxos pays more for an unknown one.
         plan.preloads_keys = contract(&plan.name) != Contract::AtomicCommit;
     }
-    let (baselines, algorithms): (Vec<_>, Vec<_>) = plans
+    let (baseline_plans, algorithm_plans): (Vec<_>, Vec<_>) = plans
         .into_iter()
         .partition(|plan| Baseline::named(&plan.name).is_some());
     let rounds = (0..ROUNDS).flat_map(|repetition| {
         let is_last_round = repetition == ROUNDS - 1;
-        algorithms.iter().map(move |plan| Plan {
+        algorithm_plans.iter().map(move |plan| Plan {
             repetition,
             measures_idle: is_last_round,
             ..plan.clone()
         })
     });
-    rounds.chain(baselines).collect()
+    rounds.chain(baseline_plans).collect()
 }
 
 #[cfg(test)]

@@ -33,8 +33,8 @@ const RATE_PERCENTAGES: [u32; 3] = [90, 70, 50];
 #[derive(Clone, PartialEq, Debug)]
 struct Bisection {
     initial_rate: f64,
-    highest_sustained: Option<f64>,
-    lowest_failed: Option<f64>,
+    highest_sustained_rate: Option<f64>,
+    lowest_failed_rate: Option<f64>,
     remaining_steps: usize,
     /// The factor by which the rate grows while every rate holds.
     growth_factor: f64,
@@ -48,8 +48,8 @@ impl Bisection {
     fn below_ceiling(ceiling: f64) -> Self {
         Self {
             initial_rate: (ceiling / 2.0).max(1.0),
-            highest_sustained: None,
-            lowest_failed: None,
+            highest_sustained_rate: None,
+            lowest_failed_rate: None,
             remaining_steps: STEPS_MAX,
             growth_factor: 1.5,
             shrink_factor: 2.0,
@@ -61,8 +61,8 @@ impl Bisection {
     fn at_full_length(max_rate: f64) -> Self {
         Self {
             initial_rate: max_rate,
-            highest_sustained: None,
-            lowest_failed: None,
+            highest_sustained_rate: None,
+            lowest_failed_rate: None,
             remaining_steps: usize::MAX,
             growth_factor: 1.0,
             shrink_factor: INITIAL_SHRINK_FACTOR,
@@ -70,37 +70,42 @@ impl Bisection {
     }
 
     fn next_rate(&self) -> Option<f64> {
-        let rate = match (self.highest_sustained, self.lowest_failed) {
+        let rate = match (self.highest_sustained_rate, self.lowest_failed_rate) {
             _ if self.remaining_steps == 0 => return None,
             (None, None) => self.initial_rate,
-            (Some(sustained), None) => sustained * self.growth_factor,
+            (Some(sustained_rate), None) => sustained_rate * self.growth_factor,
             // Low rates are rounded to whole numbers, so a slightly lower one may be equal.
-            (None, Some(failed)) if round_rate(failed / self.shrink_factor) < failed => {
-                failed / self.shrink_factor
+            (None, Some(failed_rate))
+                if round_rate(failed_rate / self.shrink_factor) < failed_rate =>
+            {
+                failed_rate / self.shrink_factor
             }
-            (None, Some(failed)) => failed / 2.0,
-            (Some(sustained), Some(failed)) if failed / sustained <= CONVERGENCE_RATIO => {
+            (None, Some(failed_rate)) => failed_rate / 2.0,
+            (Some(sustained_rate), Some(failed_rate))
+                if failed_rate / sustained_rate <= CONVERGENCE_RATIO =>
+            {
                 return None;
             }
-            (Some(sustained), Some(failed)) => (sustained * failed).sqrt(),
+            (Some(sustained_rate), Some(failed_rate)) => (sustained_rate * failed_rate).sqrt(),
         };
         let rate = round_rate(rate);
-        let is_tested = [self.highest_sustained, self.lowest_failed].contains(&Some(rate));
+        let is_tested =
+            [self.highest_sustained_rate, self.lowest_failed_rate].contains(&Some(rate));
         (!is_tested && rate >= 1.0).then_some(rate)
     }
 
     fn record_step(&mut self, rate: f64, is_sustained: bool) {
         self.remaining_steps = self.remaining_steps.saturating_sub(1);
         if is_sustained {
-            self.highest_sustained = Some(
-                self.highest_sustained
-                    .map_or(rate, |sustained| sustained.max(rate)),
+            self.highest_sustained_rate = Some(
+                self.highest_sustained_rate
+                    .map_or(rate, |sustained_rate| sustained_rate.max(rate)),
             );
-        } else if let Some(failed) = self.lowest_failed {
-            self.lowest_failed = Some(failed.min(rate));
+        } else if let Some(failed_rate) = self.lowest_failed_rate {
+            self.lowest_failed_rate = Some(failed_rate.min(rate));
             self.shrink_factor = (self.shrink_factor * self.shrink_factor).min(2.0);
         } else {
-            self.lowest_failed = Some(rate);
+            self.lowest_failed_rate = Some(rate);
         }
     }
 }
@@ -239,7 +244,7 @@ async fn measure_all(
         // A lower rate may be measurable even if this one was not.
         bisection.record_step(rate, search.steps.last().is_some_and(|step| step.held));
     }
-    let Some(max_rate) = bisection.highest_sustained else {
+    let Some(max_rate) = bisection.highest_sustained_rate else {
         return Ok(());
     };
     let mut bisection = Bisection::at_full_length(max_rate);
@@ -298,11 +303,11 @@ fn step_window(window: Window) -> Window {
 fn evaluate_step(run: &Run, rate: f64, bound_us: u64) -> SearchStep {
     let p99_us = run.latency_us.p99;
     let violated = |reason: String| Some((Failure::Violated, reason));
-    let incomplete = run.failed + run.timeouts;
+    let incomplete_count = run.failed + run.timeouts;
     let failure = if !run.verdict.valid {
         Some(invalid_run_failure(run))
-    } else if incomplete > 0 {
-        violated(format!("{incomplete} operations were not done"))
+    } else if incomplete_count > 0 {
+        violated(format!("{incomplete_count} operations were not done"))
     } else if run.aborted as f64 > ABORT_FRACTION_MAX * (run.operations + run.aborted) as f64 {
         violated(format!("{} transactions were aborted", run.aborted))
     } else if p99_us > bound_us {
@@ -312,8 +317,8 @@ fn evaluate_step(run: &Run, rate: f64, bound_us: u64) -> SearchStep {
     };
     // If the nodes respond well within the bound, they might hold this rate with more in flight.
     let failure = match too_few_clients_warning(run) {
-        Some(too_few) if failure.is_some() && 2 * run.service_us.p50 <= bound_us => {
-            Some((Failure::Inconclusive, too_few))
+        Some(warning) if failure.is_some() && 2 * run.service_us.p50 <= bound_us => {
+            Some((Failure::Inconclusive, warning))
         }
         _ => failure,
     };
@@ -351,15 +356,15 @@ mod tests {
         run
     }
 
-    /// All rates that are tried for a system that holds up to `limit`, and the result.
-    fn bisect(ceiling: f64, limit: f64) -> (Vec<f64>, Option<f64>) {
+    /// All rates that are tried for a system that holds up to `rate_limit`, and the result.
+    fn bisect(ceiling: f64, rate_limit: f64) -> (Vec<f64>, Option<f64>) {
         let mut bisection = Bisection::below_ceiling(ceiling);
         let mut rates = Vec::new();
         while let Some(rate) = bisection.next_rate() {
             rates.push(rate);
-            bisection.record_step(rate, rate <= limit);
+            bisection.record_step(rate, rate <= rate_limit);
         }
-        (rates, bisection.highest_sustained)
+        (rates, bisection.highest_sustained_rate)
     }
 
     #[test]
@@ -398,13 +403,13 @@ mod tests {
         search(&plans[0], contract, p99_bound, measure).await
     }
 
-    /// The reported runs and the run count of a search in which run number `unsafe_at` violates safety.
-    async fn search_with_violation(unsafe_at: usize) -> (Vec<Run>, usize) {
+    /// The reported runs and the run count of a search in which run number `unsafe_run_index` violates safety.
+    async fn search_with_violation(unsafe_run_index: usize) -> (Vec<Run>, usize) {
         let run_count = Cell::new(0);
         let measure = async |plan: Plan| {
             let mut run = valid_run();
             (run.rate, run.latency_us.p99) = (plan.rate, 900);
-            if run_count.replace(run_count.get() + 1) == unsafe_at {
+            if run_count.replace(run_count.get() + 1) == unsafe_run_index {
                 let check = run.check.as_mut().expect("it was checked");
                 check.ok = false;
                 run.throughput_ops = f64::NAN;
@@ -424,11 +429,11 @@ mod tests {
     /// Simulates a machine that stalls all cores during a disk sync.
     #[tokio::test]
     async fn starved_clients_are_reported_and_not_mistaken_for_a_slow_system() {
-        let starved_above = async |limit: f64| {
+        let starved_above = async |rate_limit: f64| {
             let measure = async |plan: Plan| {
                 let mut run = valid_run();
                 (run.rate, run.latency_us.p99) = (plan.rate, 900);
-                if plan.rate.is_some_and(|rate| rate > limit) {
+                if plan.rate.is_some_and(|rate| rate > rate_limit) {
                     run.invalidate(
                         DefectKind::Starved,
                         "starved: free clients sent late".into(),
@@ -440,26 +445,30 @@ mod tests {
             render(search_with(measure).await)
         };
         let reason = "/s could not be measured: starved: free clients sent late\n";
-        let always_starved = starved_above(0.0).await;
+        let always_starved_report = starved_above(0.0).await;
         assert!(
-            always_starved.contains("not measured") && always_starved.contains(reason),
-            "{always_starved}"
+            always_starved_report.contains("not measured")
+                && always_starved_report.contains(reason),
+            "{always_starved_report}"
         );
-        assert!(!always_starved.contains("none held"), "{always_starved}");
-        let partly_starved = starved_above(7_000.0).await;
         assert!(
-            partly_starved.contains("at least ") && partly_starved.contains(reason),
-            "{partly_starved}"
+            !always_starved_report.contains("none held"),
+            "{always_starved_report}"
+        );
+        let partly_starved_report = starved_above(7_000.0).await;
+        assert!(
+            partly_starved_report.contains("at least ") && partly_starved_report.contains(reason),
+            "{partly_starved_report}"
         );
     }
 
     #[tokio::test]
     async fn aborted_search_keeps_its_measurements() {
-        let search_aborted_at = async |number: usize| {
+        let search_aborted_at = async |aborted_run_number: usize| {
             let run_count = Cell::new(0);
             search_with(async |plan: Plan| {
                 run_count.set(run_count.get() + 1);
-                if run_count.get() == number {
+                if run_count.get() == aborted_run_number {
                     anyhow::bail!("node 2 has ended");
                 }
                 let mut run = valid_run();
@@ -485,9 +494,9 @@ mod tests {
         assert!(outcome.search.rate.is_some(), "it had been found");
     }
 
-    /// Searches a system that holds up to `limit` in full-length runs, and any rate in short runs.
+    /// Searches a system that holds up to `rate_limit` in full-length runs, and any rate in short runs.
     /// Also returns the number of full-length runs.
-    async fn search_with_rate_limit(limit: f64) -> (SearchOutcome, usize) {
+    async fn search_with_rate_limit(rate_limit: f64) -> (SearchOutcome, usize) {
         let full_length_runs = Cell::new(0);
         let measure = async |plan: Plan| {
             let mut run = valid_run();
@@ -496,7 +505,7 @@ mod tests {
                 .rate
                 .filter(|_| plan.window.measured > STEP_DURATION_MAX)
             {
-                run.timeouts = u64::from(rate > limit);
+                run.timeouts = u64::from(rate > rate_limit);
                 full_length_runs.set(full_length_runs.get() + 1);
             }
             Ok(run)
@@ -534,8 +543,8 @@ mod tests {
             assert_eq!(outcome.runs[1].rate, Some(rate));
         }
         let search = search_with_rate_limit(0.0).await.0.search;
-        let last = search.steps.last().expect("there were some");
-        assert_eq!((search.rate, last.rate), (None, 1.0));
+        let last_step = search.steps.last().expect("there were some");
+        assert_eq!((search.rate, last_step.rate), (None, 1.0));
     }
 
     #[tokio::test]
@@ -562,11 +571,11 @@ mod tests {
     #[tokio::test]
     async fn a_run_that_breaks_a_safety_property_ends_the_search_and_is_reported() {
         // The second of the short steps, the first run at the rate that was found, and the run at 70%.
-        for unsafe_at in [2, 1 + STEPS_MAX, 3 + STEPS_MAX] {
-            let (runs, run_count) = search_with_violation(unsafe_at).await;
-            assert_eq!(run_count, unsafe_at + 1);
-            let safe: Vec<_> = runs.iter().map(Run::is_safe).collect();
-            assert_eq!(safe, [true, false]);
+        for unsafe_run_index in [2, 1 + STEPS_MAX, 3 + STEPS_MAX] {
+            let (runs, run_count) = search_with_violation(unsafe_run_index).await;
+            assert_eq!(run_count, unsafe_run_index + 1);
+            let is_safe_by_run: Vec<_> = runs.iter().map(Run::is_safe).collect();
+            assert_eq!(is_safe_by_run, [true, false]);
         }
         let (runs, _) = search_with_violation(usize::MAX).await;
         assert_eq!(runs.len(), 2 + RATE_PERCENTAGES.len());
@@ -592,8 +601,8 @@ mod tests {
         let outcome = search_with(measure).await;
         assert_eq!(run_count.get(), STEPS_MAX + 5);
         assert_eq!(outcome.search.rate, None);
-        let safe: Vec<_> = outcome.runs.iter().map(Run::is_safe).collect();
-        assert_eq!(safe, [true, false]);
+        let is_safe_by_run: Vec<_> = outcome.runs.iter().map(Run::is_safe).collect();
+        assert_eq!(is_safe_by_run, [true, false]);
     }
 
     #[test]

@@ -93,7 +93,7 @@ pub(super) fn at_first_nodes(count: u16, links: &Links) -> anyhow::Result<Vec<Si
 pub(super) fn parse(list: &str, links: &Links) -> anyhow::Result<Vec<Site>> {
     if list.trim().eq_ignore_ascii_case("all") {
         return Ok((0..links.node_count())
-            .map(|position| Site::at_index(position, links))
+            .map(|index| Site::at_index(index, links))
             .collect());
     }
     let invalid = |reason: String| refusal(format!("invalid --clients-at '{list}': {reason}"));
@@ -102,7 +102,7 @@ pub(super) fn parse(list: &str, links: &Links) -> anyhow::Result<Vec<Site>> {
         let number: usize = word.trim_start_matches("node").trim().parse().ok()?;
         number
             .checked_sub(1)
-            .filter(|position| *position < links.node_count())
+            .filter(|index| *index < links.node_count())
     };
     let mut indices = Vec::new();
     for word in list.split(',').map(str::trim) {
@@ -124,7 +124,7 @@ pub(super) fn parse(list: &str, links: &Links) -> anyhow::Result<Vec<Site>> {
     }
     Ok(indices
         .into_iter()
-        .map(|position| Site::at_index(position, links))
+        .map(|index| Site::at_index(index, links))
         .collect())
 }
 

@@ -17,7 +17,7 @@ pub(super) struct SweepPoint {
 }
 
 /// Every combination, in the order of the lists. The number of clients changes fastest.
-pub(super) fn points(flags: &ClusterFlags, nodes: &[u16]) -> Vec<SweepPoint> {
+pub(super) fn points(flags: &ClusterFlags, node_counts: &[u16]) -> Vec<SweepPoint> {
     fn expand<T: Copy>(points: &mut Vec<SweepPoint>, values: &[T], set: fn(&mut SweepPoint, T)) {
         let mut expanded = Vec::new();
         for mut point in points.iter().copied() {
@@ -29,7 +29,7 @@ pub(super) fn points(flags: &ClusterFlags, nodes: &[u16]) -> Vec<SweepPoint> {
         *points = expanded;
     }
     let mut points = vec![SweepPoint::default()];
-    expand(&mut points, nodes, |p, v| p.nodes = v);
+    expand(&mut points, node_counts, |p, v| p.nodes = v);
     if let Some(proposers) = &flags.proposers {
         expand(&mut points, proposers, |p, v| p.proposers = Some(v));
     }

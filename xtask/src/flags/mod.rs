@@ -322,9 +322,11 @@ mod tests {
             .filter(|line| !line.starts_with("   "))
             .filter_map(|line| line.split_whitespace().next())
             .collect();
-        let server = consensus_node::flags::Arguments::command();
-        let server = server.get_subcommands().map(clap::Command::get_name);
-        let others = [
+        let server_commands = consensus_node::flags::Arguments::command();
+        let server_commands = server_commands
+            .get_subcommands()
+            .map(clap::Command::get_name);
+        let other_commands = [
             "sim",
             "scenario",
             "playground",
@@ -333,7 +335,10 @@ mod tests {
             "compare",
             "peers",
         ];
-        let expected = ["cluster", "study"].into_iter().chain(server).chain(others);
+        let expected = ["cluster", "study"]
+            .into_iter()
+            .chain(server_commands)
+            .chain(other_commands);
         assert_eq!(listed_commands, expected.collect::<Vec<_>>());
         assert!(text.contains("found"), "{text}");
     }

@@ -201,8 +201,8 @@ mod tests {
     #[test]
     fn nth_sync_fails_and_later_syncs_falsely_succeed() {
         let mut state = armed_with("eio 3");
-        let failed: Vec<_> = (0..5).map(|_| state.next_sync_fails()).collect();
-        assert_eq!(failed, [false, false, true, false, false]);
+        let sync_failures: Vec<_> = (0..5).map(|_| state.next_sync_fails()).collect();
+        assert_eq!(sync_failures, [false, false, true, false, false]);
     }
 
     #[test]

@@ -189,7 +189,8 @@ async fn measure(
             load,
             our_results: results.split_off(peers.len()),
             peer_results: results,
-            disk_ops: median(&bandwidths).map(|bytes| bytes / f64::from(load.value_bytes)),
+            disk_ops: median(&bandwidths)
+                .map(|bytes_per_second| bytes_per_second / f64::from(load.value_bytes)),
         });
     }
     Ok(())

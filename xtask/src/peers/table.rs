@@ -47,8 +47,8 @@ impl Figures {
             true => "–".to_owned(),
             false => format!("{number:.decimals$}"),
         };
-        let cell = |select: fn(&Self) -> f64, better: fn(f64, f64) -> f64| {
-            let best = peers.iter().map(select).reduce(better);
+        let cell = |select: fn(&Self) -> f64, pick_better: fn(f64, f64) -> f64| {
+            let best = peers.iter().map(select).reduce(pick_better);
             let ratio = best.map(|best| format!(" ({}×)", format_number(select(self) / best, 2)));
             format_number(select(self), 0) + &ratio.unwrap_or_default()
         };
@@ -68,8 +68,8 @@ type Cell = Result<Figures, String>;
 /// The medians of the repetitions. One invalid repetition invalidates the cell, because skipping it
 /// would bias the result.
 pub(super) fn median_of_repetitions(rounds: Vec<Cell>) -> Cell {
-    let valid: Result<Vec<_>, _> = rounds.into_iter().collect();
-    valid.map(|rounds| Figures::median(&rounds))
+    let valid_figures: Result<Vec<_>, _> = rounds.into_iter().collect();
+    valid_figures.map(|rounds| Figures::median(&rounds))
 }
 
 /// The title of a system, and its result.
@@ -190,11 +190,11 @@ mod tests {
             "raft, TLS, --apply-apart",
             "floor: one node",
         ];
-        let mut lines: Vec<_> = names.map(str::to_owned).into_iter().zip(cells).collect();
+        let mut results: Vec<_> = names.map(str::to_owned).into_iter().zip(cells).collect();
         Row {
             load: LOADS[load_index],
-            our_results: lines.split_off(1),
-            peer_results: lines,
+            our_results: results.split_off(1),
+            peer_results: results,
             disk_ops: None,
         }
     }
@@ -208,14 +208,14 @@ mod tests {
             cpu_us: figure,
             rss_mib: 1_000.0,
         };
-        let ours = Ok(figures_with(100_000.0, 999_999.0));
+        let our_figures = Ok(figures_with(100_000.0, 999_999.0));
         let mut row = row(
             7,
             vec![
                 Ok(figures_with(1_000.0, 999_999.0)),
-                ours.clone(),
-                ours.clone(),
-                ours,
+                our_figures.clone(),
+                our_figures.clone(),
+                our_figures,
             ],
         );
         row.disk_ops = Some(69.0);
@@ -246,15 +246,18 @@ mod tests {
 
     #[test]
     fn the_report_ranks_etcd_beside_our_nodes_and_omits_its_unreported_costs() {
-        let etcd: Run = serde_json::from_str(ETCD_RUN_JSON).expect("it is a run");
-        let measured = figures_of(&etcd).expect("it is valid");
-        assert_eq!((measured.ops_per_second, measured.cpu_us), (4500.5, 310.5));
-        let mut raft = etcd.clone();
-        (raft.algorithm, raft.throughput_ops) = ("raft".to_owned(), 9_000.0);
-        raft.per_operation.messages = 4.25;
+        let etcd_run: Run = serde_json::from_str(ETCD_RUN_JSON).expect("it is a run");
+        let measured_figures = figures_of(&etcd_run).expect("it is valid");
+        assert_eq!(
+            (measured_figures.ops_per_second, measured_figures.cpu_us),
+            (4500.5, 310.5)
+        );
+        let mut raft_run = etcd_run.clone();
+        (raft_run.algorithm, raft_run.throughput_ops) = ("raft".to_owned(), 9_000.0);
+        raft_run.per_operation.messages = 4.25;
         let report = build_report(
             Environment::here(Path::new("/"), BUSY_PROCESSES),
-            vec![etcd, raft],
+            vec![etcd_run, raft_run],
         );
         let text = report.to_text();
         for (name, rank) in [(" etcd ", "#2"), (" raft ", "#1")] {
@@ -279,14 +282,14 @@ mod tests {
             cpu_us: 2.0 * p50_us,
             rss_mib: 80.0,
         };
-        let ours = Figures::median(&[
+        let our_figures = Figures::median(&[
             figures_with(900.0, 50.0),
             figures_with(1_000.0, 40.0),
             figures_with(10.0, 90.0),
         ]);
-        let theirs = [figures_with(300.0, 200.0), figures_with(100.0, 100.0)];
+        let peer_figures = [figures_with(300.0, 200.0), figures_with(100.0, 100.0)];
         assert_eq!(
-            ours.cells(&theirs),
+            our_figures.cells(&peer_figures),
             [
                 "900 (3.00×)",
                 "50 (0.50×)",
@@ -301,12 +304,18 @@ mod tests {
     fn unreported_costs_are_unknown_and_not_zero() {
         let sample = include_str!("../../../bench/testdata/report.json");
         let mut report: Report = serde_json::from_str(sample).expect("a report");
-        let measured = figures_of(&report.runs[0]).expect("it is valid");
+        let measured_figures = figures_of(&report.runs[0]).expect("it is valid");
         report.runs[0].per_operation = PerOperation::default();
         report.runs[0].rss_bytes_max = 0;
-        let unknown = figures_of(&report.runs[0]).expect("it is valid");
-        for figures in [unknown, Figures::median(&[measured, unknown, measured])] {
-            assert_eq!(figures.cells(&[measured])[3..], ["– (–×)", "– (–×)"]);
+        let unknown_figures = figures_of(&report.runs[0]).expect("it is valid");
+        for figures in [
+            unknown_figures,
+            Figures::median(&[measured_figures, unknown_figures, measured_figures]),
+        ] {
+            assert_eq!(
+                figures.cells(&[measured_figures])[3..],
+                ["– (–×)", "– (–×)"]
+            );
         }
     }
 
@@ -315,17 +324,22 @@ mod tests {
     fn an_invalid_run_marks_its_cell_and_leaves_the_others() {
         let sample = include_str!("../../../bench/testdata/report.json");
         let report: Report = serde_json::from_str(sample).expect("a report");
-        let valid = report.runs[0].clone();
-        let mut starved = valid.clone();
-        starved.verdict.valid = false;
-        starved.verdict.reasons = vec!["starved: free clients sent late".to_owned()];
-        let median_with =
-            |last: &Run| median_of_repetitions([&valid, &valid, last].map(figures_of).to_vec());
-        let rows = [1, 4].map(|load| {
-            let multipaxos = median_with(if load == 4 { &starved } else { &valid });
+        let valid_run = report.runs[0].clone();
+        let mut starved_run = valid_run.clone();
+        starved_run.verdict.valid = false;
+        starved_run.verdict.reasons = vec!["starved: free clients sent late".to_owned()];
+        let median_with = |last: &Run| {
+            median_of_repetitions([&valid_run, &valid_run, last].map(figures_of).to_vec())
+        };
+        let rows = [1, 4].map(|load_index| {
+            let multipaxos = median_with(if load_index == 4 {
+                &starved_run
+            } else {
+                &valid_run
+            });
             row(
-                load,
-                vec![median_with(&valid), multipaxos, median_with(&valid)],
+                load_index,
+                vec![median_with(&valid_run), multipaxos, median_with(&valid_run)],
             )
         });
         let text = render_table(&rows, MEASURE_PROFILE);
@@ -337,9 +351,9 @@ mod tests {
         let rows = [row(
             0,
             vec![
-                median_with(&starved),
-                median_with(&valid),
-                median_with(&valid),
+                median_with(&starved_run),
+                median_with(&valid_run),
+                median_with(&valid_run),
             ],
         )];
         let text = render_table(&rows, MEASURE_PROFILE);

@@ -49,19 +49,19 @@ fn yes_vote() -> Vote {
 
 /// `apart|among decides|known|messages|all|writes`.
 pub(super) fn measure_transaction(protocol: &str, args: &[&str]) -> RowMeasurement {
-    let delays = |time: Duration| (time.as_nanos() / ONE_WAY_DELAY.as_nanos()) as f64;
+    let to_delay_count = |time: Duration| (time.as_nanos() / ONE_WAY_DELAY.as_nanos()) as f64;
     let [placement @ ("apart" | "among"), metric] = args else {
         return None;
     };
-    let figure = |cost: &Bill| match *metric {
-        "decides" => Some(delays(cost.answered)),
-        "known" => Some(delays(cost.known)),
+    let figure_of = |cost: &Bill| match *metric {
+        "decides" => Some(to_delay_count(cost.answered)),
+        "known" => Some(to_delay_count(cost.known)),
         "messages" => Some(cost.messages_known as f64),
         "all" => Some(cost.messages() as f64),
         "writes" => Some(cost.writes_answered as f64),
         _ => None,
     };
-    figure(&Bill::default())?;
+    figure_of(&Bill::default())?;
     Some(for_each_cluster_size(|nodes| {
         let (has_separate_coordinator, votes) =
             (*placement == "apart", vec![yes_vote(); nodes.into()]);
@@ -78,7 +78,7 @@ pub(super) fn measure_transaction(protocol: &str, args: &[&str]) -> RowMeasureme
                 &votes,
             )
         }?;
-        Ok(figure(&cost).unwrap_or_default())
+        Ok(figure_of(&cost).unwrap_or_default())
     }))
 }
 

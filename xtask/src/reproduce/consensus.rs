@@ -44,7 +44,7 @@ fn run_single_decree(nodes: u16, thrifty: bool) -> Result<Decision, String> {
 }
 
 pub(super) fn measure_paxos(args: &[&str]) -> RowMeasurement {
-    let figure: fn(Decision) -> u64 = match args {
+    let figure_of: fn(Decision) -> u64 = match args {
         ["delays"] => |decision| decision.asked.latency.as_millis() as u64,
         ["messages" | "thrifty"] => |decision| decision.asked.messages,
         ["learners"] => |decision| decision.everybody.messages - decision.asked.messages,
@@ -53,7 +53,7 @@ pub(super) fn measure_paxos(args: &[&str]) -> RowMeasurement {
     };
     let thrifty = args == ["thrifty"];
     Some(for_each_cluster_size(|nodes| {
-        Ok(figure(run_single_decree(nodes, thrifty)?) as f64)
+        Ok(figure_of(run_single_decree(nodes, thrifty)?) as f64)
     }))
 }
 
@@ -95,16 +95,20 @@ pub(super) fn measure_raft(args: &[&str]) -> RowMeasurement {
         parallel_write: args != ["writes", "first"],
         ..raft::Options::default()
     };
-    let stream = |nodes| {
+    let streamed_messages_per_command = |nodes| {
         let counts = VirtualTime::<Raft, LogLoad>::stream(nodes, &options, STREAM_COMMANDS)?;
         Ok(messages_per_command(counts.messages))
     };
     match args {
         ["election", metric] => return measure_election(false, metric),
         ["pre-vote", metric] => return measure_election(true, metric),
-        ["stream"] => return Some(for_each_cluster_size(stream)),
+        ["stream"] => return Some(for_each_cluster_size(streamed_messages_per_command)),
         // The leader sends or receives every message. Add the client's two.
-        ["leader"] => return Some(for_each_cluster_size(|nodes| Ok(stream(nodes)? + 2.0))),
+        ["leader"] => {
+            return Some(for_each_cluster_size(|nodes| {
+                Ok(streamed_messages_per_command(nodes)? + 2.0)
+            }));
+        }
         _ => {}
     }
     select_metric(Cost::default(), args)?;
@@ -115,18 +119,18 @@ pub(super) fn measure_raft(args: &[&str]) -> RowMeasurement {
 }
 
 fn measure_election(pre_vote: bool, metric: &str) -> RowMeasurement {
-    let figure: fn((u64, u64)) -> u64 = match metric {
+    let figure_of: fn((u64, u64)) -> u64 = match metric {
         "delays" => |(delays, _)| delays,
         "messages" => |(_, messages)| messages,
         _ => return None,
     };
     Some(for_each_cluster_size(|nodes| {
-        Ok(figure(election::cost(nodes, pre_vote)?) as f64)
+        Ok(figure_of(election::cost(nodes, pre_vote)?) as f64)
     }))
 }
 
 pub(super) fn measure_site_latencies(args: &[&str]) -> RowMeasurement {
-    let latency: fn(usize) -> Result<Duration, String> = match args {
+    let latency_with_leader: fn(usize) -> Result<Duration, String> = match args {
         ["multipaxos"] => |leader| {
             let options = multipaxos::Options {
                 elections: false,
@@ -148,7 +152,7 @@ pub(super) fn measure_site_latencies(args: &[&str]) -> RowMeasurement {
     let sites = 0..SITES.len();
     Some(
         sites
-            .map(|leader| Ok(latency(leader)?.as_secs_f64() * 1e3))
+            .map(|leader| Ok(latency_with_leader(leader)?.as_secs_f64() * 1e3))
             .collect(),
     )
 }

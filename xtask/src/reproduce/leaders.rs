@@ -16,7 +16,7 @@ const SUFFIX_LENGTHS: [u64; 4] = [0, 10, 100, 1_000];
 /// delays|messages|bytes`: the cost until the candidate leads. `all-delays|…`: until all entries
 /// are committed.
 pub(super) fn measure_leader_change(args: &[&str]) -> RowMeasurement {
-    let [algorithm, target @ ("has" | "lacks"), metric] = args else {
+    let [algorithm, candidate_log @ ("has" | "lacks"), metric] = args else {
         return None;
     };
     let change_leader = match *algorithm {
@@ -24,20 +24,20 @@ pub(super) fn measure_leader_change(args: &[&str]) -> RowMeasurement {
         "multipaxos" => succession::multipaxos,
         _ => return None,
     };
-    let figure: fn(Cost) -> u64 = match metric.trim_start_matches("all-") {
+    let figure_of: fn(Cost) -> u64 = match metric.trim_start_matches("all-") {
         "delays" => |cost| cost.delays,
         "messages" => |cost| cost.messages,
         "bytes" => |cost| cost.bytes,
         _ => return None,
     };
-    let row_figures = SUFFIX_LENGTHS.map(|suffix| {
-        let succession = change_leader(suffix, *target == "has")?;
+    let row_figures = SUFFIX_LENGTHS.map(|suffix_length| {
+        let succession = change_leader(suffix_length, *candidate_log == "has")?;
         let phase_cost = if metric.starts_with("all-") {
             succession.repaired
         } else {
             succession.elected
         };
-        Ok(phase_cost.map_or(f64::INFINITY, |cost| figure(cost) as f64))
+        Ok(phase_cost.map_or(f64::INFINITY, |cost| figure_of(cost) as f64))
     });
     Some(row_figures.into_iter().collect())
 }

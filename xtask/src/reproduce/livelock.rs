@@ -1,7 +1,7 @@
 //! Duels of Paxos proposers.
 
 use super::measure::RowMeasurement;
-use bench::harness::virtual_time::{POLICIES, STAGED_DELAY, duel as fight, staged};
+use bench::harness::virtual_time::{POLICIES, STAGED_DELAY, duel as run_duel, staged};
 use std::time::Duration;
 
 /// Duels per figure.
@@ -17,31 +17,33 @@ pub(super) fn measure_duels(args: &[&str]) -> RowMeasurement {
     let policy = *POLICIES
         .iter()
         .find(|candidate| candidate.name == *policy)?;
-    let figure = |proposers| {
-        let (mut undecided, mut attempts) = (0, 0);
+    let figure_for = |proposers| {
+        let (mut undecided_count, mut attempts) = (0, 0);
         for seed in 0..DUELS_PER_FIGURE {
-            let verdict = fight(policy, proposers, CUTOFF_DELAYS, seed)?;
-            undecided += u64::from(verdict.decided.is_none());
+            let verdict = run_duel(policy, proposers, CUTOFF_DELAYS, seed)?;
+            undecided_count += u64::from(verdict.decided.is_none());
             attempts += verdict.attempts;
         }
         Ok(match *metric {
-            "undecided" => 100.0 * undecided as f64 / DUELS_PER_FIGURE as f64,
+            "undecided" => 100.0 * undecided_count as f64 / DUELS_PER_FIGURE as f64,
             _ => attempts as f64 / DUELS_PER_FIGURE as f64,
         })
     };
-    Some([2, 3, 5, 7].into_iter().map(figure).collect())
+    Some([2, 3, 5, 7].into_iter().map(figure_for).collect())
 }
 
 /// `two|three`: when a staged duel is decided, in delays.
 pub(super) fn measure_staged_duel(args: &[&str]) -> RowMeasurement {
     let delay = STAGED_DELAY;
-    let starts = match args {
+    let start_times = match args {
         ["two"] => vec![Duration::ZERO, delay * 3 / 2],
         ["three"] => vec![Duration::ZERO, delay * 4 / 3, delay * 8 / 3],
         _ => return None,
     };
-    Some(staged(5, &starts, delay * 2_000).map(|(decided_at, _)| {
-        let delays = decided_at.map(|time| time.as_secs_f64() / delay.as_secs_f64());
-        vec![delays.unwrap_or(f64::INFINITY)]
-    }))
+    Some(
+        staged(5, &start_times, delay * 2_000).map(|(decided_at, _)| {
+            let delays = decided_at.map(|time| time.as_secs_f64() / delay.as_secs_f64());
+            vec![delays.unwrap_or(f64::INFINITY)]
+        }),
+    )
 }

@@ -112,13 +112,16 @@ type MeasurementResult = Result<Vec<f64>, String>;
 /// Measures all rows, one per core at a time. Each has its own seed, so the order does not matter.
 fn measure_rows(tables: &[Table]) -> SortedMap<&str, MeasurementResult> {
     let rows = tables.iter().flat_map(|table| &table.rows);
-    let mut remaining: Vec<_> = rows.filter_map(|row| row.measure.as_deref()).collect();
-    remaining.sort_unstable();
-    remaining.dedup();
-    let (remaining, results) = (Mutex::new(remaining), Mutex::new(SortedMap::new()));
+    let mut pending_measurements: Vec<_> = rows.filter_map(|row| row.measure.as_deref()).collect();
+    pending_measurements.sort_unstable();
+    pending_measurements.dedup();
+    let (pending_measurements, results) = (
+        Mutex::new(pending_measurements),
+        Mutex::new(SortedMap::new()),
+    );
     let work = || {
         loop {
-            let next = remaining
+            let next = pending_measurements
                 .lock()
                 .expect("no worker panics with the lock")
                 .pop();
@@ -207,10 +210,10 @@ mod tests {
     fn page_in_docs_matches_the_measurements_and_no_row_fails() {
         let (page, failed_rows) = render_page("").expect("everything is measured");
         assert_eq!(failed_rows, Vec::<String>::new());
-        let published = std::fs::read_to_string(crate::cluster::root_dir().join(PAGE_PATH))
+        let published_page = std::fs::read_to_string(crate::cluster::root_dir().join(PAGE_PATH))
             .expect("it is there");
         assert!(
-            page == published,
+            page == published_page,
             "{PAGE_PATH} is out of date; `cargo xtask reproduce` rewrites it"
         );
     }

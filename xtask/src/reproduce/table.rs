@@ -75,10 +75,10 @@ impl fmt::Display for RowVerdict {
 impl Table {
     pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
         let table: Self = toml::from_str(text)?;
-        let columns = table.columns.len();
+        let column_count = table.columns.len();
         for row in &table.rows {
             ensure!(
-                row.published.len() == columns,
+                row.published.len() == column_count,
                 "{}: figures are missing",
                 row.name
             );
@@ -98,35 +98,38 @@ impl Table {
     }
 
     /// One cell per column: our figure, then the published one in parentheses if it differs. Ours is
-    /// in italics if none is published. `ours` is empty for a row that is not measured.
-    pub(super) fn cells(&self, row: &Row, ours: &[f64]) -> Vec<String> {
+    /// in italics if none is published. `our_figures` is empty for a row that is not measured.
+    pub(super) fn cells(&self, row: &Row, our_figures: &[f64]) -> Vec<String> {
         let cells = row.published.iter().enumerate().map(|(column, figure)| {
-            let published = match figure {
+            let published_text = match figure {
                 Figure::Number(number) => self.format_number(*number),
                 Figure::Word(word) => word.clone(),
             };
-            match ours.get(column).map(|value| self.format_number(*value)) {
-                None => format!("– ({published})"),
-                Some(ours) if ours == published => ours,
-                Some(ours) if published == "–" => format!("*{ours}*"),
-                Some(ours) => format!("{ours} ({published})"),
+            match our_figures
+                .get(column)
+                .map(|value| self.format_number(*value))
+            {
+                None => format!("– ({published_text})"),
+                Some(our_text) if our_text == published_text => our_text,
+                Some(our_text) if published_text == "–" => format!("*{our_text}*"),
+                Some(our_text) => format!("{our_text} ({published_text})"),
             }
         });
         cells.collect()
     }
 
-    /// Whether `ours` agree with the published figures, by the row's rules.
-    pub(super) fn check_row(&self, row: &Row, ours: &[f64]) -> anyhow::Result<RowVerdict> {
+    /// Whether `our_figures` agree with the published figures, by the row's rules.
+    pub(super) fn check_row(&self, row: &Row, our_figures: &[f64]) -> anyhow::Result<RowVerdict> {
         if row.measure.is_none() {
             return Ok(RowVerdict::Unchecked);
         }
         ensure!(
-            ours.len() == self.columns.len(),
+            our_figures.len() == self.columns.len(),
             "{} columns are measured",
-            ours.len()
+            our_figures.len()
         );
         let mut verdict = RowVerdict::Unchecked;
-        for (column, value) in ours.iter().enumerate() {
+        for (column, value) in our_figures.iter().enumerate() {
             let rule = match row.accept.as_ref().or(self.accept.as_ref()) {
                 None => "=",
                 Some(AcceptanceRules::All(rule)) => rule,
@@ -138,7 +141,7 @@ impl Table {
                 Figure::Number(number) => Some(*number),
                 Figure::Word(_) => None,
             };
-            let previous = column.checked_sub(1).map(|previous| ours[previous]);
+            let previous = column.checked_sub(1).map(|previous| our_figures[previous]);
             match self.satisfies_rule(rule, *value, published, previous)? {
                 None => {}
                 Some(false) => return Ok(RowVerdict::Fails),
@@ -162,7 +165,7 @@ impl Table {
     fn satisfies_rule(
         &self,
         rule: &str,
-        ours: f64,
+        our_figure: f64,
         published: Option<f64>,
         previous: Option<f64>,
     ) -> anyhow::Result<Option<bool>> {
@@ -170,21 +173,21 @@ impl Table {
         let parse = |text: &str| text.parse::<f64>().with_context(|| format!("`{rule}`"));
         Ok(Some(match rule {
             "-" => return Ok(None),
-            "=" => self.format_number(ours) == self.format_number(reference()?),
-            "never" => ours.is_infinite(),
-            "rises" => ours >= previous.context("the first column has no predecessor")?,
+            "=" => self.format_number(our_figure) == self.format_number(reference()?),
+            "never" => our_figure.is_infinite(),
+            "rises" => our_figure >= previous.context("the first column has no predecessor")?,
             _ => {
                 if let Some(percent) = rule.strip_suffix('%') {
-                    (ours - reference()?).abs() <= reference()? * parse(percent)? / 100.0
+                    (our_figure - reference()?).abs() <= reference()? * parse(percent)? / 100.0
                 } else if let Some(factor) = rule.strip_prefix('x') {
                     let (factor, reference) = (parse(factor)?, reference()?);
-                    (reference / factor..=reference * factor).contains(&ours)
+                    (reference / factor..=reference * factor).contains(&our_figure)
                 } else if let Some(bound) = rule.strip_prefix('>') {
-                    ours > parse(bound)?
+                    our_figure > parse(bound)?
                 } else if let Some(bound) = rule.strip_prefix('<') {
-                    ours < parse(bound)?
+                    our_figure < parse(bound)?
                 } else if let Some(exact) = rule.strip_prefix('=') {
-                    self.format_number(ours) == self.format_number(parse(exact)?)
+                    self.format_number(our_figure) == self.format_number(parse(exact)?)
                 } else {
                     bail!("`{rule}` is not a rule");
                 }
@@ -197,8 +200,8 @@ impl Table {
 mod tests {
     use super::*;
 
-    fn verdict_of(accept: &str, published: &str, ours: &[f64]) -> RowVerdict {
-        let columns: Vec<_> = ours.iter().map(|_| "\"c\"").collect();
+    fn verdict_of(accept: &str, published: &str, our_figures: &[f64]) -> RowVerdict {
+        let columns: Vec<_> = our_figures.iter().map(|_| "\"c\"").collect();
         let text = format!(
             "title = 't'\nsource = 's'\nnote = 'n'\ncolumns = [{}]\n\
              [[row]]\nname = 'r'\nmeasure = 'm'\npublished = {published}\naccept = {accept}\n",
@@ -206,7 +209,7 @@ mod tests {
         );
         let table = Table::parse(&text).expect("it is one");
         table
-            .check_row(&table.rows[0], ours)
+            .check_row(&table.rows[0], our_figures)
             .expect("the rule is one")
     }
 

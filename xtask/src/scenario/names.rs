@@ -14,8 +14,8 @@ use std::path::Path;
 /// expectation would pass unchecked.
 pub(super) fn resolve_script(file: &Path, script: &str, names: &[&str]) -> anyhow::Result<String> {
     let lines = script.lines().enumerate().map(|(index, line)| {
-        let resolved = resolve_line(line, names);
-        resolved.map_err(|error| {
+        let resolved_line = resolve_line(line, names);
+        resolved_line.map_err(|error| {
             let (file, line) = (file.display(), line.trim());
             refusal(format!("{file}:{}: `{line}`: {error}", index + 1))
         })
@@ -42,19 +42,19 @@ fn resolve_line(line: &str, names: &[&str]) -> Result<String, String> {
     };
     let words: Vec<&str> = step.split_whitespace().collect();
     let step = match words.as_slice() {
-        ["algorithm", listed @ ..] => {
-            let listed = listed.iter().flat_map(|word| word.split(','));
-            let mut resolved = Vec::new();
-            for word in listed.filter(|word| !word.is_empty()) {
+        ["algorithm", listed_names @ ..] => {
+            let listed_names = listed_names.iter().flat_map(|word| word.split(','));
+            let mut resolved_names = Vec::new();
+            for word in listed_names.filter(|word| !word.is_empty()) {
                 let name = resolve_name(word)?;
-                if !resolved.contains(&name) {
-                    resolved.push(name);
+                if !resolved_names.contains(&name) {
+                    resolved_names.push(name);
                 }
             }
-            if resolved.is_empty() {
+            if resolved_names.is_empty() {
                 return Err(format!("name one of {}, or several", names.join(", ")));
             }
-            format!("algorithm {}", resolved.join(" "))
+            format!("algorithm {}", resolved_names.join(" "))
         }
         ["on", name, step @ ..] => format!("on {} {}", resolve_name(name)?, step.join(" ")),
         _ => return Ok(line.to_owned()),

@@ -20,7 +20,7 @@ fn unambiguous_prefix_selects_a_scenario() {
         .map(|name| Scenario {
             name: name.to_owned(),
             file: name.into(),
-            stage: STAGES[0],
+            player: PLAYERS[0],
             script: String::new(),
         })
         .into();
@@ -41,9 +41,9 @@ fn load_text(text: &str) -> anyhow::Result<Vec<Scenario>> {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let file = directory.path().join("scenario.txt");
     fs::write(&file, text).expect("a temporary file");
-    let loaded = load_if_path(&[], &file.to_string_lossy());
+    let scenarios = load_if_path(&[], &file.to_string_lossy());
 
-    Ok(loaded?.expect("it is a path"))
+    Ok(scenarios?.expect("it is a path"))
 }
 
 /// Runs `text` as a user's file, on the algorithm that it is written for.
@@ -130,13 +130,13 @@ fn algorithm_names_tolerate_case_and_spacing() {
         assert_eq!((error.line, &*error.text), (6, "expect leader b"));
     }
     let two_algorithm_script = ELECTION_SCRIPT.replace("raft", "Raft, Multi-Paxos raft # both");
-    let loaded = load_text(&two_algorithm_script).expect("both are known");
-    let names: Vec<_> = loaded
+    let scenarios = load_text(&two_algorithm_script).expect("both are known");
+    let names: Vec<_> = scenarios
         .iter()
-        .map(|candidate| candidate.stage.name)
+        .map(|candidate| candidate.player.name)
         .collect();
     assert_eq!(names, ["raft", "multipaxos"]);
-    for scenario in &loaded {
+    for scenario in &scenarios {
         let result = scenario.play().expect("it can be read");
         result.expect("it plays");
     }
@@ -160,8 +160,10 @@ fn algorithm_names_tolerate_case_and_spacing() {
 
 #[test]
 fn a_script_ends_at_four_dashes_alone_on_a_line() {
-    let golden = format!("{ELECTION_SCRIPT}----  \r\n> nodes 3\nnever read\n");
-    play(&golden).expect("it can be read").expect("it plays");
+    let script_with_transcript = format!("{ELECTION_SCRIPT}----  \r\n> nodes 3\nnever read\n");
+    play(&script_with_transcript)
+        .expect("it can be read")
+        .expect("it plays");
     for row in ["-----", "---- later", "----> b"] {
         let text = format!("{ELECTION_SCRIPT}{row}\nexpect leader b\n");
         let error = play(&text).expect_err(row).to_string();
@@ -237,10 +239,10 @@ fn cut_link_drops_messages_and_paused_node_catches_up() {
 #[test]
 fn older_response_is_not_attributed_to_the_last_read() {
     let preamble = "algorithm raft\nnodes 3\nelect a\npropose a X\nuntil converged\nread a\n";
-    let after_read = format!("{preamble}until read X at a\n");
+    let script_after_read = format!("{preamble}until read X at a\n");
     for (preamble, extra_steps) in [
-        (&*after_read, "read a"),
-        (&*after_read, "crash a\nrestart a"),
+        (&*script_after_read, "read a"),
+        (&*script_after_read, "crash a\nrestart a"),
         // The first read completes while the second waits for another heartbeat.
         (
             preamble,
@@ -256,8 +258,9 @@ fn older_response_is_not_attributed_to_the_last_read() {
             "{extra_steps}"
         );
     }
-    let second_read = format!("{after_read}read a\nuntil converged\nexpect read X at a");
-    play(&second_read)
+    let script_with_second_read =
+        format!("{script_after_read}read a\nuntil converged\nexpect read X at a");
+    play(&script_with_second_read)
         .expect("it can be read")
         .expect("it plays");
 }

@@ -123,8 +123,10 @@ impl Run {
     /// Situations that no whole-node seed has reached.
     pub(crate) fn never_reached(&self) -> Vec<&str> {
         let situations = self.whole_node.iter().flat_map(|run| &run.situations);
-        let missed = situations.filter(|(_, seeds)| **seeds == 0);
-        missed.map(|(situation, _)| situation.as_str()).collect()
+        let missed_situations = situations.filter(|(_, seeds)| **seeds == 0);
+        missed_situations
+            .map(|(situation, _)| situation.as_str())
+            .collect()
     }
 
     /// Kinds of fault that were asked for and never took effect.
@@ -184,8 +186,8 @@ impl Run {
 impl fmt::Display for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let layout_flag = self.shards.map(|shards| format!(" --shards {shards}"));
-        let groups = self.groups.map(|groups| format!(" --groups {groups}"));
-        let layout_flag = layout_flag.or(groups).unwrap_or_default();
+        let groups_flag = self.groups.map(|groups| format!(" --groups {groups}"));
+        let layout_flag = layout_flag.or(groups_flag).unwrap_or_default();
         let name = crate::variant::canonical_name(&self.algorithm, &self.options);
         writeln!(f, "{name}{layout_flag}: {}", self.summary())?;
         if let Some(WholeNode {
@@ -201,9 +203,9 @@ impl fmt::Display for Run {
             )?;
         }
         writeln!(f, "  operations of unknown outcome  {}", self.unknown)?;
-        let mut injected = self.faults.clone();
-        injected.retain(|_, count| *count > 0);
-        writeln!(f, "  faults injected  {}", format_counts(&injected))?;
+        let mut injected_faults = self.faults.clone();
+        injected_faults.retain(|_, count| *count > 0);
+        writeln!(f, "  faults injected  {}", format_counts(&injected_faults))?;
         writeln!(f, "  properties checked  {}", format_counts(&self.checks))?;
         if !self.operator.is_empty() {
             writeln!(f, "  operator  {}", format_counts(&self.operator))?;

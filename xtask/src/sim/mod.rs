@@ -328,11 +328,11 @@ impl AlgorithmRun<'_> {
         assumptions: Assumptions,
     ) {
         let seeds = self.seeds();
-        let count = seeds.end - seeds.start;
+        let seed_count = seeds.end - seeds.start;
         let (shards, groups) = (self.flags.shards, self.flags.groups);
         let name = shards.map_or(A::NAME, |_| TwoPhase::NAME);
         let title = variant::canonical_name(name, self.options);
-        let mut progress = Progress::new(&title, count, "seeds");
+        let mut progress = Progress::new(&title, seed_count, "seeds");
         let mut totals = SeedTotals::default();
         if faults.is_some() {
             totals.expect_kinds(&settings.faults);

@@ -25,7 +25,7 @@ pub(crate) fn run_in_parallel<T: Send>(
     mut on_result: impl FnMut(T),
 ) -> Duration {
     let started_at = Instant::now();
-    let workers = thread::available_parallelism().map_or(1, usize::from);
+    let worker_count = thread::available_parallelism().map_or(1, usize::from);
     let next_seed = AtomicU64::new(seeds.start);
     let (result_tx, result_rx) = mpsc::sync_channel(64);
     // The simulator turns a panic of the protocol into a violation, which is reported in order; the hook
@@ -33,7 +33,7 @@ pub(crate) fn run_in_parallel<T: Send>(
     let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|panic| tracing::error!("{panic}")));
     thread::scope(|scope| {
-        for _ in 0..workers.min(workers_max) {
+        for _ in 0..worker_count.min(workers_max) {
             let result_tx = result_tx.clone();
             let (next_seed, run, end) = (&next_seed, &run, seeds.end);
             scope.spawn(move || {
@@ -86,7 +86,11 @@ pub(crate) fn merge_operator_run(
 }
 
 /// Prints every step of a run; on standard error when standard output is reserved for JSON.
-pub(crate) fn show_trace(outcome: &Outcome, trace: &[impl std::fmt::Display], json: bool) {
+pub(crate) fn show_trace(
+    outcome: &Outcome,
+    trace: &[impl std::fmt::Display],
+    is_stdout_json: bool,
+) {
     let mut text = format!(
         "seed {}, {} nodes, {}\n",
         outcome.seed, outcome.nodes, outcome.drawn
@@ -94,7 +98,7 @@ pub(crate) fn show_trace(outcome: &Outcome, trace: &[impl std::fmt::Display], js
     for event in trace {
         text.push_str(&format!("{event}\n"));
     }
-    if json {
+    if is_stdout_json {
         crate::output::eshow!("{text}");
     } else {
         crate::output::show!("{text}");
@@ -230,11 +234,11 @@ mod tests {
 
     #[test]
     fn faults_that_were_requested_and_never_injected_are_named() {
-        let run = |injected: &[FaultKind]| {
+        let run = |injected_kinds: &[FaultKind]| {
             let mut totals = SeedTotals::default();
             totals.expect_kinds(&[FaultKind::Kill, FaultKind::Wipe]);
             totals.add(Outcome {
-                faults: injected.iter().map(|kind| (*kind, 3)).collect(),
+                faults: injected_kinds.iter().map(|kind| (*kind, 3)).collect(),
                 ..Outcome::default()
             });
             totals.finish("x", Assumptions::Inside, Duration::ZERO, |_| String::new())

@@ -31,7 +31,7 @@ pub(crate) fn command(flags: &StudyFlags, catalogue: Catalogue) -> anyhow::Resul
     let signals = interrupt::Handler::install()?;
     Batch::check_disk(&host_specs)?;
     let directory = match &flags.out {
-        Some(requested) => ReportDir::from_flag(requested)?,
+        Some(requested_dir) => ReportDir::from_flag(requested_dir)?,
         None => ReportDir::new()?,
     };
     eshowln!("seed {seed}");
@@ -53,17 +53,17 @@ fn plan_batches(
     catalogue: Catalogue,
 ) -> anyhow::Result<Vec<(&'static Question, Batch)>> {
     let is_selected = |q: &&Question| flags.names.is_empty() || flags.names.contains(&q.study);
-    let selected = catalogue.variants(&flags.algorithm, Defaults::Keep)?;
-    let (mut batches, mut skipped) = (Vec::new(), Vec::new());
+    let selected_variants = catalogue.variants(&flags.algorithm, Defaults::Keep)?;
+    let (mut batches, mut skipped_names) = (Vec::new(), Vec::new());
     for question in QUESTIONS.iter().filter(is_selected) {
-        match &question.commands(flags, &selected, hosts.len())?[..] {
-            [] => skipped.push(question.name),
+        match &question.commands(flags, &selected_variants, hosts.len())?[..] {
+            [] => skipped_names.push(question.name),
             commands => batches.push((question, Batch::new(commands, hosts, seed, catalogue)?)),
         }
     }
     let note = format!(
         "`{}` has no rows for --algorithm {}",
-        skipped.join(","),
+        skipped_names.join(","),
         flags.algorithm
     );
     if batches.is_empty() {
@@ -71,7 +71,7 @@ fn plan_batches(
             "{note}; choose another study or algorithm"
         )));
     }
-    if !skipped.is_empty() {
+    if !skipped_names.is_empty() {
         eshowln!("{note}, and is left out");
     }
     Ok(batches)
@@ -84,7 +84,7 @@ async fn run(
     directory: &Path,
     flags: &StudyFlags,
 ) -> anyhow::Result<u8> {
-    let total: usize = batches.iter().map(|(_, batch)| batch.run_count()).sum();
+    let total_runs: usize = batches.iter().map(|(_, batch)| batch.run_count()).sum();
     let (started_at, mut run_number, mut sections) = (Instant::now(), 0, Vec::new());
     let mut write_result = Ok(());
     for (question, batch) in batches {
@@ -94,7 +94,7 @@ async fn run(
             run_number += 1;
             let elapsed = started_at.elapsed().as_secs();
             format!(
-                "[{run_number}/{total}, {}:{:02}]",
+                "[{run_number}/{total_runs}, {}:{:02}]",
                 elapsed / 60,
                 elapsed % 60
             )
@@ -126,10 +126,10 @@ async fn run(
 
 /// Writes the report of the newest section, and the page and the JSON of all sections.
 fn write_results(command: &str, sections: &[Experiment], directory: &Path) -> anyhow::Result<()> {
-    if let Some(newest) = sections.last() {
-        let directory = directory.join(&newest.name);
-        newest.report.write(&directory)?;
-        newest.report.write_drawings(&directory)?;
+    if let Some(newest_section) = sections.last() {
+        let directory = directory.join(&newest_section.name);
+        newest_section.report.write(&directory)?;
+        newest_section.report.write_drawings(&directory)?;
     }
     report::write(
         &directory.join(JSON_FILE),
@@ -222,10 +222,13 @@ mod tests {
     fn all_studies_are_planned_to_fit_into_fifteen_minutes() {
         let estimated_duration =
             |batch: &Batch| batch.load_time() + Duration::from_secs(batch.run_count() as u64);
-        let total: Duration = planned_batches("")
+        let total_duration: Duration = planned_batches("")
             .iter()
             .map(|(_, batch)| estimated_duration(batch))
             .sum();
-        assert!(total < Duration::from_secs(14 * 60), "{total:?}");
+        assert!(
+            total_duration < Duration::from_secs(14 * 60),
+            "{total_duration:?}"
+        );
     }
 }

@@ -154,17 +154,17 @@ impl Question {
     }
 
     /// The arguments of the `cluster` commands that answer the question on `host_count` hosts. Empty
-    /// if it applies to none of the `selected` algorithms.
+    /// if it applies to none of the `selected_variants` algorithms.
     ///
     /// # Errors
     /// A refusal if the regions are invalid.
     pub(super) fn commands(
         &self,
         study_flags: &StudyFlags,
-        selected: &[Variant],
+        selected_variants: &[Variant],
         host_count: usize,
     ) -> anyhow::Result<Vec<Vec<String>>> {
-        let rows = self.rows(selected);
+        let rows = self.rows(selected_variants);
         if rows.is_empty() {
             return Ok(Vec::new());
         }
@@ -181,9 +181,9 @@ impl Question {
 
     /// The prepared rows of each selected algorithm. One with options, or one that another crate
     /// registered, is its own row.
-    fn rows(&self, selected: &[Variant]) -> Vec<String> {
+    fn rows(&self, selected_variants: &[Variant]) -> Vec<String> {
         let mut rows = Vec::new();
-        for variant in selected {
+        for variant in selected_variants {
             let name = variant.to_string();
             let prepared_rows = self.variants.split(',');
             let prepared_rows =
@@ -213,8 +213,8 @@ impl Question {
             study_flags.repeat.unwrap_or(self.repeat),
         ));
         let default_timeout = (self.study == Study::Contention).then_some(CONTENTION_TIMEOUT_MS);
-        if let Some(ms) = study_flags.timeout.or(default_timeout) {
-            arguments.push(format!("--timeout={ms}ms"));
+        if let Some(timeout_ms) = study_flags.timeout.or(default_timeout) {
+            arguments.push(format!("--timeout={timeout_ms}ms"));
         }
         match self.study {
             Study::Failover => arguments.extend(kill_args((duration * 1e3) as u64)),
@@ -241,15 +241,15 @@ fn kill_args(duration_ms: u64) -> impl Iterator<Item = String> {
 /// The arguments that place nodes and clients. Real hosts have their own distances, so regions are
 /// emulated on them only on request.
 fn placement_args(study_flags: &StudyFlags, host_count: usize) -> anyhow::Result<Vec<String>> {
-    let clients_arg = |sites| format!("--clients={}", sites * CLIENTS_PER_SITE);
+    let clients_arg = |site_count| format!("--clients={}", site_count * CLIENTS_PER_SITE);
     let regions_arg = match &study_flags.regions {
         Some(file) => format!("--regions={}", file.display()),
         None if host_count == 0 || study_flags.nodes_at.is_some() => "--regions=aws5".to_owned(),
         None => {
-            let nodes = host_count.max(3);
+            let node_count = host_count.max(3);
             return Ok(split_args(&format!(
-                "--nodes {nodes} --clients-at all {}",
-                clients_arg(nodes)
+                "--nodes {node_count} --clients-at all {}",
+                clients_arg(node_count)
             )));
         }
     };

@@ -64,8 +64,8 @@ pub(crate) fn parse(
     defaults: Defaults,
 ) -> anyhow::Result<Vec<Variant>> {
     if !list.contains([':', '=']) {
-        let chosen = algorithms::parse_list(list, names)?;
-        return Ok(chosen.into_iter().map(Variant::from).collect());
+        let chosen_names = algorithms::parse_list(list, names)?;
+        return Ok(chosen_names.into_iter().map(Variant::from).collect());
     }
     let invalid = |reason: String| refusal(format!("invalid --algorithm '{list}': {reason}"));
     let mut variants = Vec::new();
@@ -151,8 +151,11 @@ mod tests {
             canonical_names(list, Defaults::Drop).expect("it is valid"),
             expected
         );
-        let pinned = canonical_names("raft,raft:reads=leader", Defaults::Keep);
-        assert_eq!(pinned.expect("it is valid")[1], "raft:reads=leader");
+        let names_with_defaults = canonical_names("raft,raft:reads=leader", Defaults::Keep);
+        assert_eq!(
+            names_with_defaults.expect("it is valid")[1],
+            "raft:reads=leader"
+        );
     }
 
     #[test]

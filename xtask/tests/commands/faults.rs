@@ -25,7 +25,7 @@ fn first_run(output: &Output) -> Value {
 /// Process ids and states of the nodes whose command lines contain a text.
 pub(super) fn node_processes(pattern: &str) -> Vec<(Pid, String)> {
     let entries = fs::read_dir("/proc").expect("this is Linux").flatten();
-    let matching = entries.filter_map(|entry| {
+    let processes = entries.filter_map(|entry| {
         let pid = entry.file_name().to_str()?.parse().ok()?;
         let line = fs::read(entry.path().join("cmdline")).ok()?;
         let line = String::from_utf8_lossy(&line).replace('\0', " ");
@@ -34,7 +34,7 @@ pub(super) fn node_processes(pattern: &str) -> Vec<(Pid, String)> {
         (line.contains(" node --config ") && line.contains(pattern))
             .then_some((Pid::from_raw(pid)?, state))
     });
-    matching.collect()
+    processes.collect()
 }
 
 #[test]
@@ -124,10 +124,11 @@ fn an_unexpected_node_exit_aborts_the_run() {
         .stderr(Stdio::piped())
         .spawn()
         .expect("it can be run");
-    let node = |number| node_processes(&format!("-{}-0/node-{number}.toml", child.id()));
-    let is_paused = || node(2).iter().any(|(_, state)| state == "T");
+    let processes_of_node =
+        |number| node_processes(&format!("-{}-0/node-{number}.toml", child.id()));
+    let is_paused = || processes_of_node(2).iter().any(|(_, state)| state == "T");
     block_until("the first fault begins", is_paused);
-    let (pid, _) = node(3)[0];
+    let (pid, _) = processes_of_node(3)[0];
     kill_process(pid, Signal::KILL).expect("it runs");
     let output = child.wait_with_output().expect("it exits");
     assert_eq!(output.status.code(), Some(1));
@@ -166,7 +167,7 @@ fn the_command_does_not_wait_for_a_fault_that_outlasts_the_run() {
 #[test]
 fn interrupt_ends_the_load_and_kills_paused_remote_nodes() {
     let directory = TestDir::new();
-    let [hosts, remote_dir] = ["hosts", "far"].map(|name| directory.path().join(name));
+    let [hosts_file, remote_dir] = ["hosts", "far"].map(|name| directory.path().join(name));
     // Like a command run by ssh, the remote command gets its own session and outlives the local
     // process.
     let ssh = directory.fake_ssh("setsid sh -c \"$2\"\nexit $?");
@@ -175,10 +176,10 @@ fn interrupt_ends_the_load_and_kills_paused_remote_nodes() {
         "127.0.0.1 folder={} program={program}\n",
         remote_dir.display()
     );
-    fs::write(&hosts, hosts_line).expect("the test directory is writable");
+    fs::write(&hosts_file, hosts_line).expect("the test directory is writable");
     let extra_args = format!(
         "--rate 10 --duration 600 --fault pause:2@0s+500s --hosts {} --ssh {}",
-        hosts.display(),
+        hosts_file.display(),
         ssh.display()
     );
     let child = Command::new(&program)
@@ -200,11 +201,11 @@ fn interrupt_ends_the_load_and_kills_paused_remote_nodes() {
     let status = || child.borrow_mut().try_wait().expect("it is ours");
     block_until("the command exits", || status().is_some());
     assert_eq!(status().and_then(|status| status.code()), Some(130));
-    let leftovers = node_processes(remote_dir);
-    for (pid, _) in &leftovers {
+    let leftover_processes = node_processes(remote_dir);
+    for (pid, _) in &leftover_processes {
         kill_process(*pid, Signal::KILL).expect("it is ours");
     }
-    assert!(leftovers.is_empty(), "{leftovers:?}");
+    assert!(leftover_processes.is_empty(), "{leftover_processes:?}");
 }
 
 /// Two-phase commit blocks: no survivor may decide without the coordinator.

@@ -118,7 +118,7 @@ fn shards_are_simulated_only_for_two_phase_commit() {
     let check_count = &run["checks"]["strict_serializability"];
     assert!(check_count.as_u64() > Some(0), "{run}");
 
-    let rejected = sim("sim --shards 4");
-    assert_eq!(rejected.status.code(), Some(2));
-    assert!(text(&rejected.stderr).contains("add `--algorithm twophase`"));
+    let rejected_output = sim("sim --shards 4");
+    assert_eq!(rejected_output.status.code(), Some(2));
+    assert!(text(&rejected_output.stderr).contains("add `--algorithm twophase`"));
 }

@@ -15,8 +15,8 @@ fn algorithm_runs(line: &str) -> Vec<Value> {
     assert!(output.status.success(), "{stderr}");
     let json: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
     let runs = json["runs"].as_array().expect("a list").iter();
-    let algorithms = runs.filter(|run| run["nodes"] != 1).cloned();
-    algorithms.collect()
+    let replicated_runs = runs.filter(|run| run["nodes"] != 1).cloned();
+    replicated_runs.collect()
 }
 
 /// On uneven links the leader's location determines the latency.

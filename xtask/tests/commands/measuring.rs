@@ -177,7 +177,7 @@ fn reports_with_nothing_in_common_do_not_pass() {
     let directory = TestDir::new();
     let sample = include_str!("../../../bench/testdata/report.json");
     let mut report: Value = serde_json::from_str(sample).expect("it is JSON");
-    let mut write = |name: &str, payload: u32| {
+    let mut write_report = |name: &str, payload: u32| {
         for run in report["runs"].as_array_mut().expect("a list") {
             run["payload"] = payload.into();
         }
@@ -190,7 +190,7 @@ fn reports_with_nothing_in_common_do_not_pass() {
         fs::write(path.join("report.json"), bytes).expect("there is room");
         path.to_str().expect("the path is text").to_owned()
     };
-    let (first, second) = (write("a", 64), write("b", 128));
+    let (first, second) = (write_report("a", 64), write_report("b", 128));
     for extra_args in [&[][..], &["--fail-above", "5"]] {
         let output = xtask(&[&["compare", first.as_str(), second.as_str()], extra_args].concat());
         let stderr = text(&output.stderr);
@@ -213,13 +213,13 @@ fn reports_are_merged_into_a_new_report() {
     let directory = TestDir::new();
     let sample = include_str!("../../../bench/testdata/report.json");
     let path = |name: &str| format!("{}/{name}", directory.path_str());
-    let write = |name: &str, text: &str| {
+    let write_report = |name: &str, text: &str| {
         fs::create_dir_all(path(name)).expect("the test directory is writable");
         fs::write(path(name) + "/report.json", text).expect("there is room");
     };
-    write("a", sample);
-    write("b", &sample.replace("\"payload\": 256", "\"payload\": 64"));
-    write("other", &sample.replace("\"cores\": 2", "\"cores\": 8"));
+    write_report("a", sample);
+    write_report("b", &sample.replace("\"payload\": 256", "\"payload\": 64"));
+    write_report("other", &sample.replace("\"cores\": 2", "\"cores\": 8"));
     let paths = ["a", "b", "other", "all"].map(path);
     let [a, b, other, merged] = paths.each_ref().map(String::as_str);
     for (args, reason) in [
@@ -235,9 +235,9 @@ fn reports_are_merged_into_a_new_report() {
     let payloads = |extra_args: &[&str]| -> Vec<Value> {
         let output = xtask(&[&["report", a, b, "--into", merged][..], extra_args].concat());
         assert!(output.status.success(), "{}", text(&output.stderr));
-        let joined = fs::read(path("all/report.json")).expect("it was written");
-        let joined: Value = serde_json::from_slice(&joined).expect("it is JSON");
-        let runs = joined["runs"].as_array().expect("a list");
+        let merged_report = fs::read(path("all/report.json")).expect("it was written");
+        let merged_report: Value = serde_json::from_slice(&merged_report).expect("it is JSON");
+        let runs = merged_report["runs"].as_array().expect("a list");
         runs.iter().map(|run| run["payload"].clone()).collect()
     };
     assert_eq!(payloads(&[]), [256, 256, 64, 64]);
@@ -248,18 +248,18 @@ fn reports_are_merged_into_a_new_report() {
 #[test]
 fn peers_report_is_rejected_without_etcd() {
     let directory = TestDir::new();
-    let out = directory.path().join("report");
-    let mut peers = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"));
+    let report_dir = directory.path().join("report");
+    let mut peers_command = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"));
     // No program is found in this directory.
-    peers
+    peers_command
         .args(["peers", "--out"])
-        .arg(&out)
+        .arg(&report_dir)
         .env("PATH", directory.path());
-    let output = peers.output().expect("it can be run");
+    let output = peers_command.output().expect("it can be run");
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{stderr}");
     assert!(stderr.contains("install `protoc` and `etcd`"), "{stderr}");
-    assert!(!out.exists());
+    assert!(!report_dir.exists());
 }
 
 /// A script that discards part of the output must still learn whether the comparison failed.
@@ -277,15 +277,16 @@ fn a_comparison_keeps_its_exit_status_when_its_output_is_not_read() {
         .expect("a list")
         .push(extra_run);
     let path = directory.path_str();
-    let (baseline, missing) = (format!("{path}/baseline.json"), format!("{path}/missing"));
-    fs::write(&baseline, report.to_string()).expect("there is room");
-    for (args, expected) in [
+    let (baseline_path, missing_path) =
+        (format!("{path}/baseline.json"), format!("{path}/missing"));
+    fs::write(&baseline_path, report.to_string()).expect("there is room");
+    for (args, expected_status) in [
         (&["compare", path, path][..], 0),
         (
-            &["compare", baseline.as_str(), path, "--fail-above", "5"][..],
+            &["compare", baseline_path.as_str(), path, "--fail-above", "5"][..],
             1,
         ),
-        (&["compare", path, missing.as_str()][..], 2),
+        (&["compare", path, missing_path.as_str()][..], 2),
         (&["report", path][..], 0),
         (&["report", "--table"][..], 0),
         (&["sim", "--algorithm", "paxos", "--seeds", "3"][..], 0),
@@ -297,14 +298,18 @@ fn a_comparison_keeps_its_exit_status_when_its_output_is_not_read() {
         let stderr_writer = writer.try_clone().expect("a free number");
         let output = command.stdout(writer).output().expect("it can be run");
         let stderr = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(expected), "{args:?}: {stderr}");
+        assert_eq!(
+            output.status.code(),
+            Some(expected_status),
+            "{args:?}: {stderr}"
+        );
         assert!(!stderr.contains("panicked"), "{args:?}: {stderr}");
         // Simulate `2>&1 | head`.
         let status = command
             .stderr(stderr_writer)
             .status()
             .expect("it can be run");
-        assert_eq!(status.code(), Some(expected), "{args:?}");
+        assert_eq!(status.code(), Some(expected_status), "{args:?}");
     }
 }
 
@@ -313,20 +318,20 @@ fn settings_that_differ_between_two_reports_are_named() {
     let directory = TestDir::new();
     let sample = include_str!("../../../bench/testdata/report.json");
     let mut report: Value = serde_json::from_str(sample).expect("it is JSON");
-    let write = |name: &str, report: &Value| {
+    let write_report = |name: &str, report: &Value| {
         let path = directory.path().join(name);
         fs::create_dir_all(&path).expect("the test directory is writable");
         fs::write(path.join("report.json"), report.to_string()).expect("there is room");
         path.to_str().expect("the path is text").to_owned()
     };
     let command = report["command"].as_str().expect("a text").to_owned();
-    let first = write("a", &report);
-    let rerun = format!("{command} --out elsewhere");
-    report["command"] = rerun.into();
-    let second = write("b", &report);
+    let first = write_report("a", &report);
+    let rerun_command = format!("{command} --out elsewhere");
+    report["command"] = rerun_command.into();
+    let second = write_report("b", &report);
     report["command"] = format!("{command} --commit-delay 2ms").into();
     report["environment"]["kernel"] = "7.0".into();
-    let third = write("c", &report);
+    let third = write_report("c", &report);
     let compare_with = |other: &str| {
         let output = xtask(&["compare", &first, other]);
         text(&output.stderr).to_owned()
@@ -343,7 +348,7 @@ fn settings_that_differ_between_two_reports_are_named() {
     );
     assert!(!message.contains("unknown"), "{message}");
     report["environment"]["cpu"] = "unknown".into();
-    let unknown_cpu_report = write("d", &report);
+    let unknown_cpu_report = write_report("d", &report);
     let output = xtask(&["compare", &unknown_cpu_report, &unknown_cpu_report]);
     let stderr = text(&output.stderr);
     assert!(
@@ -361,35 +366,41 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
         process::{Command, Stdio},
     };
     let directory = TestDir::new();
-    let [tools, commit, copy] = ["tools", "commit", "copy"].map(|name| directory.path().join(name));
-    fs::create_dir(&tools).expect("the test directory is writable");
+    let [tools_dir, commit_file, program_copy] =
+        ["tools", "commit", "copy"].map(|name| directory.path().join(name));
+    fs::create_dir(&tools_dir).expect("the test directory is writable");
     // In a tree without changes `git status` prints nothing.
-    let git = format!("#!/bin/sh\n[ $1 = status ] || cat {}\n", commit.display());
-    let rustc = "#!/bin/sh\necho rustc 0.0.0\n";
-    for (name, script) in [("git", &git[..]), ("rustc", rustc)] {
-        let tool = tools.join(name);
+    let git_script = format!(
+        "#!/bin/sh\n[ $1 = status ] || cat {}\n",
+        commit_file.display()
+    );
+    let rustc_script = "#!/bin/sh\necho rustc 0.0.0\n";
+    for (name, script) in [("git", &git_script[..]), ("rustc", rustc_script)] {
+        let tool = tools_dir.join(name);
         fs::write(&tool, script).expect("the test directory is writable");
         fs::set_permissions(&tool, fs::Permissions::from_mode(0o700)).expect("it is ours");
     }
     let path = std::env::var("PATH").expect("there are programs");
-    let path = format!("{}:{path}", tools.display());
+    let path = format!("{}:{path}", tools_dir.display());
     let line = "cluster --algorithm raft --duration 1 --warmup 0 --clients 2 --durability memory";
-    let command = |program: &Path, out: &str| {
+    let command = |program: &Path, report_name: &str| {
         let mut command = Command::new(program);
         command.args(line.split_whitespace()).arg("--out");
-        command.arg(directory.path().join(out)).env("PATH", &path);
+        command
+            .arg(directory.path().join(report_name))
+            .env("PATH", &path);
         command.env("CARGO_TARGET_DIR", directory.path().join("target"));
         command.stdout(Stdio::null()).stderr(Stdio::null());
         command
     };
-    let environment = |out: &str| {
-        let report =
-            fs::read(directory.path().join(out).join("report.json")).expect("it was written");
+    let environment = |report_name: &str| {
+        let report = fs::read(directory.path().join(report_name).join("report.json"))
+            .expect("it was written");
         let report: Value = serde_json::from_slice(&report).expect("it is JSON");
         report["environment"].clone()
     };
 
-    fs::write(&commit, "measured").expect("the test directory is writable");
+    fs::write(&commit_file, "measured").expect("the test directory is writable");
     let program = Path::new(env!("CARGO_BIN_EXE_xtask"));
     let mut child = command(program, "new")
         .env("CARGO_MANIFEST_DIR", env!("CARGO_MANIFEST_DIR"))
@@ -399,7 +410,7 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
     super::block_until("nodes start", || {
         directory.path().join(&cluster_dir).exists()
     });
-    fs::write(&commit, "later").expect("the test directory is writable");
+    fs::write(&commit_file, "later").expect("the test directory is writable");
     assert!(child.wait().expect("it exits").success());
     let recorded_environment = environment("new");
     assert_eq!(
@@ -411,11 +422,11 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
         "{recorded_environment}"
     );
 
-    // Avoid `fs::copy`: a process that another test starts meanwhile would keep the file open for
+    // Avoid `fs::program_copy`: a process that another test starts meanwhile would keep the file open for
     // writing.
-    let copy_status = Command::new("cp").arg(program).arg(&copy).status();
+    let copy_status = Command::new("cp").arg(program).arg(&program_copy).status();
     assert!(copy_status.expect("there is cp").success());
-    let mut copy_command = command(&copy, "old");
+    let mut copy_command = command(&program_copy, "old");
     let status = copy_command.env_remove("CARGO_MANIFEST_DIR").status();
     assert!(status.expect("it can be run").success());
     assert_eq!(environment("old")["git"], "unknown");
@@ -426,8 +437,8 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
 fn overwriting_a_report_is_announced_before_the_run() {
     let directory = TestDir::new();
     let sample = include_str!("../../../bench/testdata/report.json");
-    let report = directory.path().join("report.json");
-    fs::write(&report, sample).expect("there is room");
+    let report_path = directory.path().join("report.json");
+    fs::write(&report_path, sample).expect("there is room");
     // No host is reached, so nothing is measured.
     let output = run_cluster("--hosts 127.0.0.1,127.0.0.1 --ssh false", &directory);
     let stderr = text(&output.stderr);
@@ -438,7 +449,7 @@ fn overwriting_a_report_is_announced_before_the_run() {
         warning_offset.is_some() && warning_offset < run_start_offset,
         "{stderr}"
     );
-    let contents = fs::read_to_string(&report).expect("it is there");
+    let contents = fs::read_to_string(&report_path).expect("it is there");
     assert_eq!(contents, sample);
 }
 
@@ -446,11 +457,11 @@ fn overwriting_a_report_is_announced_before_the_run() {
 #[test]
 fn an_early_interruption_leaves_no_directory() {
     let directory = TestDir::new();
-    let out = directory.path().join("report");
+    let report_dir = directory.path().join("report");
     let mut child = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(["cluster", "--algorithm", "raft", "--duration", "600"])
         .arg("--out")
-        .arg(&out)
+        .arg(&report_dir)
         .env("CARGO_TARGET_DIR", directory.path_str())
         .stdout(std::process::Stdio::null())
         .stderr(std::process::Stdio::null())
@@ -463,15 +474,15 @@ fn an_early_interruption_leaves_no_directory() {
     let status = child.wait().expect("it exits");
     assert_eq!(status.code(), Some(130), "{status}");
     assert!(!cluster_dir.exists(), "the directory with keys is left");
-    assert!(!out.exists(), "an empty report directory is left");
+    assert!(!report_dir.exists(), "an empty report directory is left");
 }
 
 #[test]
 fn interrupted_measurement_keeps_completed_runs() {
     let directory = TestDir::new();
-    let [report, unfinished] =
+    let [report_path, unfinished_path] =
         ["report.json", "unfinished.json"].map(|name| directory.path().join(name));
-    fs::write(&report, "an earlier one").expect("there is room");
+    fs::write(&report_path, "an earlier one").expect("there is room");
     let short_run_flags = "--clients 2 --keys 10 --duration 1500ms";
     let line = "cluster --algorithm raft --warmup 0 --durability memory --repeat 100 --out";
     let child = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"))
@@ -484,12 +495,12 @@ fn interrupted_measurement_keeps_completed_runs() {
         .stderr(std::process::Stdio::piped())
         .spawn()
         .expect("it can be run");
-    super::block_until("a run has ended", || unfinished.exists());
+    super::block_until("a run has ended", || unfinished_path.exists());
     kill_process(Pid::from_child(&child), Signal::INT).expect("it runs");
     let output = child.wait_with_output().expect("it exits");
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(130), "{stderr}");
-    let earlier_report = fs::read_to_string(&report).expect("it is there");
+    let earlier_report = fs::read_to_string(&report_path).expect("it is there");
     assert_eq!(earlier_report, "an earlier one");
 
     let (_, advice) = stderr.split_once("kept: cargo xtask ").expect(stderr);
@@ -502,7 +513,7 @@ fn interrupted_measurement_keeps_completed_runs() {
     assert!(text(&advised_output.stdout).contains("│ raft "));
 
     assert!(run_cluster(short_run_flags, &directory).status.success());
-    assert!(!unfinished.exists(), "it is not of this report");
+    assert!(!unfinished_path.exists(), "it is not of this report");
     assert!(!directory.path().join("unfinished.html").exists());
 }
 
@@ -511,7 +522,7 @@ fn interrupted_measurement_keeps_completed_runs() {
 #[test]
 fn nodes_that_cannot_reach_each_other_are_named_and_not_measured() {
     let directory = TestDir::new();
-    let [hosts, remote_dir] = ["hosts", "far"].map(|name| directory.path().join(name));
+    let [hosts_file, remote_dir] = ["hosts", "far"].map(|name| directory.path().join(name));
     // Node 3 is partitioned from the others. They may query it before it knows them, and get the
     // response only once it does.
     let script = r#"case "$2" in *node-3.pid*)
@@ -525,10 +536,10 @@ exec sh -c "$2""#;
         remote_dir.display(),
         directory.link_program()
     );
-    fs::write(&hosts, hosts_line).expect("the test directory is writable");
+    fs::write(&hosts_file, hosts_line).expect("the test directory is writable");
     let line = format!(
         "--clients 1 --keys 10 --duration 300ms --hosts {} --ssh {}",
-        hosts.display(),
+        hosts_file.display(),
         ssh.display()
     );
     let output = run_cluster(&line, &directory);
@@ -544,7 +555,7 @@ exec sh -c "$2""#;
 #[test]
 fn nodes_that_keep_their_logs_in_memory_on_another_host_are_reported() {
     let directory = TestDir::new();
-    let (ssh, hosts) = (
+    let (ssh, hosts_file) = (
         directory.fake_ssh("exec sh -c \"$2\""),
         directory.path().join("hosts"),
     );
@@ -554,10 +565,10 @@ fn nodes_that_keep_their_logs_in_memory_on_another_host_are_reported() {
         "127.0.0.1 folder=/dev/shm program={}",
         directory.link_program()
     );
-    fs::write(&hosts, hosts_line).expect("the test directory is writable");
+    fs::write(&hosts_file, hosts_line).expect("the test directory is writable");
     let line = format!(
         "cluster --algorithm raft --warmup 0 --duration 1500ms --clients 1 --json --hosts {} --ssh {} --out {}",
-        hosts.display(),
+        hosts_file.display(),
         ssh.display(),
         directory.path_str()
     );
@@ -573,16 +584,16 @@ fn nodes_that_keep_their_logs_in_memory_on_another_host_are_reported() {
 fn many_nodes_start_on_one_host_and_exit_after_an_interrupt() {
     let directory = TestDir::new();
     let ssh = directory.fake_ssh("exec sh -c \"$2\"");
-    let (hosts, remote_dir) = (directory.path().join("hosts"), directory.path().join("far"));
+    let (hosts_file, remote_dir) = (directory.path().join("hosts"), directory.path().join("far"));
     let hosts_line = format!(
         "\u{feff}# mine\r\n127.0.0.1\u{a0}folder=“{}” program={}  \r\n",
         remote_dir.display(),
         directory.link_program()
     );
-    fs::write(&hosts, hosts_line).expect("the test directory is writable");
+    fs::write(&hosts_file, hosts_line).expect("the test directory is writable");
     let line = format!(
         "--nodes 7 --clients 1 --duration 600 --hosts {} --ssh {}",
-        hosts.display(),
+        hosts_file.display(),
         ssh.display()
     );
     let line = format!(

@@ -73,17 +73,17 @@ printf 'Welcome\nLast login: never'
 [ "$1 $(uname)" = "b Linux" ] && SHELL=/bin/sh exec script -qec "$2" /dev/null
 exec sh -c "$2""#,
     );
-    let (remote_dir, hosts) = (directory.path().join("far"), directory.path().join("hosts"));
+    let (remote_dir, hosts_file) = (directory.path().join("far"), directory.path().join("hosts"));
     let host_options = format!(
         "folder={} program={}",
         remote_dir.display(),
         directory.link_program()
     );
     let lines = format!("127.0.0.1 ssh=a {host_options}\n127.0.0.1 ssh=b {host_options}\n");
-    fs::write(&hosts, lines).expect("the test directory is writable");
+    fs::write(&hosts_file, lines).expect("the test directory is writable");
     let flags = format!(
         "--algorithm raft --clients 4 --clients-at 1,2 --duration 500ms --hosts {} --ssh {}",
-        hosts.display(),
+        hosts_file.display(),
         ssh.display()
     );
     let run = &cluster_runs(&flags, &directory)[0];
@@ -92,8 +92,8 @@ exec sh -c "$2""#,
         assert!(run["sites"][site]["writes_us"].is_object(), "{run}");
     }
     let commands = fs::read_to_string(directory.path().join("commands")).expect("ssh was used");
-    let generators = commands.lines().filter(|line| line.contains(" load "));
-    let machines: Vec<_> = generators.map(|line| &line[..1]).collect();
+    let generator_commands = commands.lines().filter(|line| line.contains(" load "));
+    let machines: Vec<_> = generator_commands.map(|line| &line[..1]).collect();
     assert!(
         machines.len() == 2 && machines[0] != machines[1],
         "{commands}"
@@ -165,8 +165,8 @@ fn assert_readmitted(flags: &str) {
     let report: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
     let run = &report["runs"][0];
     assert_eq!(run["check"]["ok"], true, "{run}");
-    let readmit = run["faults"].as_array().and_then(|faults| faults.last());
-    let detail = readmit.and_then(|fault| fault["detail"].as_str());
+    let readmit_fault = run["faults"].as_array().and_then(|faults| faults.last());
+    let detail = readmit_fault.and_then(|fault| fault["detail"].as_str());
     assert!(
         detail.is_some_and(|detail_text| detail_text.contains("node 1 votes again")),
         "{run}"

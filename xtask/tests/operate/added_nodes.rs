@@ -62,15 +62,15 @@ fn a_second_operator_adds_another_node_and_removes_none() {
 fn an_interrupted_add_resumes_with_the_same_node() {
     let directory = TestDir::new("add-again");
     let cluster = Cluster::bootstrap_groups(&directory, 3);
-    let members =
+    let run_members =
         |args: &[&str]| directory.expect_exit(0, &[&["members"], args, &CONFIG_ARGS].concat());
     let address = free_addresses(1)[0].to_string();
-    let first_output = members(&["--add", &address]);
+    let first_output = run_members(&["--add", &address]);
     // Simulate an interruption before the last group.
-    members(&["--remove", "4", "--group", "3"]);
-    assert_eq!(members(&["--add", &address]), first_output);
+    run_members(&["--remove", "4", "--group", "3"]);
+    assert_eq!(run_members(&["--add", &address]), first_output);
     assert!(!cluster.config_path(5).exists(), "a member that never runs");
-    members(&["--remove", "4", "--group", "3"]);
+    run_members(&["--remove", "4", "--group", "3"]);
 }
 
 #[test]
@@ -181,8 +181,8 @@ fn a_node_rejoins_when_all_initial_members_have_been_replaced() {
         cluster.add_node(&directory, node);
     }
     for node in ["1", "2", "3"] {
-        let remove = ["members", "--config", "old/node-5.toml", "--remove", node];
-        directory.expect_exit(0, &remove);
+        let remove_args = ["members", "--config", "old/node-5.toml", "--remove", node];
+        directory.expect_exit(0, &remove_args);
         cluster.stop_node(node.parse().unwrap());
     }
     cluster.kill_node(4);
@@ -195,13 +195,13 @@ fn a_node_rejoins_when_all_initial_members_have_been_replaced() {
 /// lacks the peers that `--rejoin` has written there.
 #[test]
 fn the_only_initial_member_rejoins() {
-    for groups in [1, 2] {
+    for group_count in [1, 2] {
         let directory = TestDir::new("rejoin-alone");
         let addresses = free_addresses(1);
         directory.expect_exit(0, &["found", "old", "--at", &join_addresses(&addresses)]);
         let file = directory.0.join("old/node-1.toml");
         let text = fs::read_to_string(&file).unwrap();
-        let old_config = format!("groups = {groups}\n{text}");
+        let old_config = format!("groups = {group_count}\n{text}");
         fs::write(&file, &old_config).unwrap();
         let mut cluster = Cluster::start(directory.0.join("old"), addresses);
         let [address_2, address_3] = [2, 3].map(|node| cluster.add_node(&directory, node));
@@ -221,10 +221,14 @@ fn the_only_initial_member_rejoins() {
         );
         cluster.stop_node(1);
         let output = directory.expect_exit(2, &check_args);
-        let (_, unlisted) = output
+        let (_, unlisted_nodes) = output
             .split_once("a [[peer]] with the address of each")
             .unwrap();
-        assert_eq!(unlisted.trim(), "of these: node 2, node 3", "{output}");
+        assert_eq!(
+            unlisted_nodes.trim(),
+            "of these: node 2, node 3",
+            "{output}"
+        );
         let is_rejoin_line =
             |line: &&str| line.starts_with("joins = ") || line.starts_with("disk = ");
         let mut lines: Vec<_> = output.split('`').filter(is_rejoin_line).collect();
@@ -234,7 +238,7 @@ fn the_only_initial_member_rejoins() {
         fs::write(&file, lines.join("\n")).unwrap();
         directory.expect_exit(0, &check_args);
         cluster.start_node(1, Path::new(crate::program()));
-        transfer_leadership(&directory, "1", &["--group", "1"][..2 * (groups - 1)]);
+        transfer_leadership(&directory, "1", &["--group", "1"][..2 * (group_count - 1)]);
     }
 }
 
@@ -249,9 +253,9 @@ fn added_nodes_are_shown_without_a_majority_too() {
     }
     let output = directory.run(&[&["inspect"], &CONFIG_ARGS[..]].concat());
     let table = String::from_utf8(output.stdout).unwrap();
-    let problems = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(1), "{problems}");
-    assert!(problems.contains("problem: node 4: "), "{problems}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
+    assert!(stderr.contains("problem: node 4: "), "{stderr}");
     let mut rows = table.lines().map(str::trim);
     assert!(rows.any(|row| row.starts_with("5 ")), "{table}");
 }
@@ -271,14 +275,14 @@ fn a_rejected_add_leaves_no_files() {
 
     // A directory at the file's path makes the write fail, as a full disk would.
     let address = free_addresses(1)[0].to_string();
-    let obstacle = cluster.dir.join("node-4.toml.new");
-    fs::create_dir(&obstacle).unwrap();
+    let blocking_dir = cluster.dir.join("node-4.toml.new");
+    fs::create_dir(&blocking_dir).unwrap();
     let output = add(2, &address);
     assert!(output.contains("node-4.toml"), "{output}");
     for name in ["data-4", "node-4.pem", "node-4.key"] {
         assert!(!cluster.dir.join(name).exists(), "{name} is left");
     }
-    fs::remove_dir(&obstacle).unwrap();
+    fs::remove_dir(&blocking_dir).unwrap();
     assert!(
         add(0, &address).starts_with("node 4 belongs"),
         "the number is free"

@@ -12,7 +12,7 @@ use std::{
 };
 
 const LOG_ALGORITHMS: &str = "raft multipaxos";
-const FIXED_MEMBERSHIP: &str = "paxos twophase threephase";
+const FIXED_MEMBERSHIP_ALGORITHMS: &str = "paxos twophase threephase";
 const COMMIT_ALGORITHMS: &str = "twophase threephase";
 
 /// A command, and the kinds of cluster that reject it, each with a part of the reason. It succeeds
@@ -20,29 +20,29 @@ const COMMIT_ALGORITHMS: &str = "twophase threephase";
 type CommandCase = (&'static str, &'static [(&'static str, &'static str)]);
 
 #[rustfmt::skip]
-const WHILE_RUNNING: &[CommandCase] = &[
+const CASES_WHILE_RUNNING: &[CommandCase] = &[
     ("inspect CONFIG", &[]),
     ("kv key value CONFIG", &[(COMMIT_ALGORITHMS, "`kv` is for")]),
     ("kv key CONFIG", &[(COMMIT_ALGORITHMS, "`kv` is for")]),
     ("transactions --cluster old --at OWN", &[(LOG_ALGORITHMS, "no transactions"), ("paxos", "no transactions"), ("shards", "shards resolve")]),
     ("transactions --cluster old --at OWN --settle 1:1:1=abort --node 1", &[(COMMIT_ALGORITHMS, "not in doubt"), (LOG_ALGORITHMS, "is for"), ("paxos shards", "is for")]),
-    ("checksum CONFIG", &[(FIXED_MEMBERSHIP, "need raft"), ("shards", "without shards")]),
-    ("backup saved CONFIG", &[(FIXED_MEMBERSHIP, "only raft")]),
-    ("members --lead 1 CONFIG", &[(FIXED_MEMBERSHIP, "no leader"), ("shards", "its own leader")]),
-    ("members --promote 1 CONFIG", &[(FIXED_MEMBERSHIP, "fixed members")]),
-    ("members --add SPARE CONFIG", &[(FIXED_MEMBERSHIP, "fixed members"), ("shards", "initial nodes")]),
-    ("members --move 1=SPARE CONFIG", &[(FIXED_MEMBERSHIP, "[[peer]]"), (LOG_ALGORITHMS, "[[peer]]"), ("shards", "[[peer]]")]),
-    ("members --remove 1 CONFIG", &[(FIXED_MEMBERSHIP, "fixed members"), (LOG_ALGORITHMS, "only node 1"), ("shards", "only node 1")]),
+    ("checksum CONFIG", &[(FIXED_MEMBERSHIP_ALGORITHMS, "need raft"), ("shards", "without shards")]),
+    ("backup saved CONFIG", &[(FIXED_MEMBERSHIP_ALGORITHMS, "only raft")]),
+    ("members --lead 1 CONFIG", &[(FIXED_MEMBERSHIP_ALGORITHMS, "no leader"), ("shards", "its own leader")]),
+    ("members --promote 1 CONFIG", &[(FIXED_MEMBERSHIP_ALGORITHMS, "fixed members")]),
+    ("members --add SPARE CONFIG", &[(FIXED_MEMBERSHIP_ALGORITHMS, "fixed members"), ("shards", "initial nodes")]),
+    ("members --move 1=SPARE CONFIG", &[(FIXED_MEMBERSHIP_ALGORITHMS, "[[peer]]"), (LOG_ALGORITHMS, "[[peer]]"), ("shards", "[[peer]]")]),
+    ("members --remove 1 CONFIG", &[(FIXED_MEMBERSHIP_ALGORITHMS, "fixed members"), (LOG_ALGORITHMS, "only node 1"), ("shards", "only node 1")]),
 ];
 
 #[rustfmt::skip]
-const WHILE_STOPPED: &[CommandCase] = &[
+const CASES_WHILE_STOPPED: &[CommandCase] = &[
     ("certs old --renew", &[]),
     ("node --check CONFIG", &[]),
     ("wal old/data-1", &[]),
-    ("restore saved new --at SPARE", &[(FIXED_MEMBERSHIP, "saved"), ("shards", "init DIR --shards")]),
+    ("restore saved new --at SPARE", &[(FIXED_MEMBERSHIP_ALGORITHMS, "saved"), ("shards", "init DIR --shards")]),
     ("recover old/data-1", &[("twophase threephase", "replicated log"), ("shards", "restore a backup")]),
-    ("node --rejoin old CONFIG", &[(FIXED_MEMBERSHIP, "fixed members"), (LOG_ALGORITHMS, "other node"), ("shards", "other node")]),
+    ("node --rejoin old CONFIG", &[(FIXED_MEMBERSHIP_ALGORITHMS, "fixed members"), (LOG_ALGORITHMS, "other node"), ("shards", "other node")]),
 ];
 
 fn check(kind: &str) {
@@ -68,19 +68,19 @@ fn check(kind: &str) {
     };
     directory.expect_exit(0, &["init", "old", "--at", &own_address, flag, value]);
     let mut cluster = Cluster::start(directory.0.join("old"), addresses[..1].to_vec());
-    let (inspect, deadline) = (
+    let (inspect_args, deadline) = (
         ["inspect", "--config", "old/node-1.toml"],
         Instant::now() + TIMEOUT,
     );
-    while !directory.run(&inspect).status.success() {
+    while !directory.run(&inspect_args).status.success() {
         assert!(Instant::now() < deadline, "the node does not start");
     }
-    WHILE_RUNNING.iter().for_each(run);
+    CASES_WHILE_RUNNING.iter().for_each(run);
     if includes_kind(LOG_ALGORITHMS) {
         run(&("members --remove 2 CONFIG", &[]));
     }
     cluster.stop_node(1);
-    WHILE_STOPPED.iter().for_each(run);
+    CASES_WHILE_STOPPED.iter().for_each(run);
 
     // Only a node that accepts `--rejoin` is advised to use it.
     for entry in fs::read_dir(directory.0.join("old/data-1")).unwrap() {
@@ -96,7 +96,7 @@ fn check(kind: &str) {
         let error = String::from_utf8(directory.run(command).stderr).unwrap();
         assert_eq!(
             error.contains("rejoin"),
-            !includes_kind(FIXED_MEMBERSHIP),
+            !includes_kind(FIXED_MEMBERSHIP_ALGORITHMS),
             "{error}"
         );
     }
@@ -117,13 +117,17 @@ each_command_works_or_says_why_not!(paxos, multipaxos, raft, twophase, threephas
 fn no_command_creates_more_members_than_a_group_can_have() {
     let directory = TestDir::new("too-many");
     let addresses: Vec<_> = (1..=65).map(|port| format!("127.0.0.1:{port}")).collect();
-    let (too_many, largest_allowed) = (addresses.join(","), addresses[..64].join(","));
+    let (too_many_addresses, most_allowed_addresses) =
+        (addresses.join(","), addresses[..64].join(","));
     for command in [&["init"][..], &["recover", "data", "--into"]] {
-        let error = directory.expect_exit(2, &[command, &["new", "--at", &too_many]].concat());
+        let error = directory.expect_exit(
+            2,
+            &[command, &["new", "--at", &too_many_addresses]].concat(),
+        );
         assert!(error.contains("at most 64"), "{error}");
         assert_eq!(directory.count_with_prefix("new"), 0);
     }
-    directory.expect_exit(0, &["init", "new", "--at", &largest_allowed]);
+    directory.expect_exit(0, &["init", "new", "--at", &most_allowed_addresses]);
 }
 
 /// Every node of these services accepts calls, so a client would otherwise wait at the isolated one.

@@ -50,12 +50,12 @@ async fn check_backup_and_restore(algorithm: &str, other_algorithm: &str) {
     let total_writes = load.finish().await;
     // The cluster keeps serving, and a later backup succeeds too. It is written through a symlink
     // to another disk.
-    let (link, disk) = (directory.0.join("later.backup"), directory.0.join("disk"));
-    fs::create_dir(&disk).unwrap();
+    let (link, other_disk_dir) = (directory.0.join("later.backup"), directory.0.join("disk"));
+    fs::create_dir(&other_disk_dir).unwrap();
     symlink("disk/later.backup", &link).unwrap();
     tokio::task::block_in_place(|| backup("later.backup"));
     assert!(link.is_symlink());
-    Backup::verify(&disk.join("later.backup")).unwrap();
+    Backup::verify(&other_disk_dir.join("later.backup")).unwrap();
     old_cluster.kill_all();
 
     directory.expect_exit(0, &["backup", "--verify", "state.backup"]);
@@ -95,15 +95,15 @@ async fn check_backup_and_restore(algorithm: &str, other_algorithm: &str) {
     );
 
     let mut key_counts = Vec::new();
-    for (size, target_algorithm) in [
+    for (node_count, target_algorithm) in [
         (1, algorithm),
         (3, algorithm),
         (5, algorithm),
         (3, other_algorithm),
     ] {
         let (name, addresses) = (
-            format!("new-{size}-{target_algorithm}/"),
-            free_addresses(size),
+            format!("new-{node_count}-{target_algorithm}/"),
+            free_addresses(node_count),
         );
         let address_list = join_addresses(&addresses);
         let args = [
@@ -159,17 +159,17 @@ async fn a_backup_of_multipaxos_is_restored_on_any_number_of_nodes_with_its_sess
 /// shell command to run first.
 fn spawn_slow_backup(directory: &TestDir, shell_prelude: &str) -> Child {
     let line = "exec \"$0\" backup state.backup --per-second 1 --config old/node-1.toml";
-    let backup = Command::new("sh")
+    let backup_process = Command::new("sh")
         .args(["-c", &format!("{shell_prelude}{line}")])
         .arg(crate::program())
         .current_dir(&directory.0)
         .spawn()
         .unwrap();
-    let part = directory.0.join("state.backup.part");
+    let partial_file = directory.0.join("state.backup.part");
     block_until("the backup has begun", || {
-        fs::metadata(&part).is_ok_and(|part| part.len() > 0)
+        fs::metadata(&partial_file).is_ok_and(|partial_file| partial_file.len() > 0)
     });
-    backup
+    backup_process
 }
 
 /// Whether a process ignores SIGHUP, whose bit is the lowest.
@@ -184,25 +184,31 @@ fn ignores_hangup(process: &Child) -> bool {
 fn an_interrupted_backup_leaves_no_copy_of_the_data() {
     let directory = TestDir::new("backup-interrupted");
     let cluster = Cluster::bootstrap(&directory, "raft");
-    let config = ["--config", "old/node-1.toml"];
-    directory.expect_exit(0, &[&["kv", "greeting", "hello"], &config[..]].concat());
-    let interrupt_and_check = |mut backup: Child, signal: Signal| {
-        kill_process(Pid::from_child(&backup), signal).unwrap();
-        assert_eq!(backup.wait().unwrap().code(), Some(130));
+    let config_args = ["--config", "old/node-1.toml"];
+    directory.expect_exit(
+        0,
+        &[&["kv", "greeting", "hello"], &config_args[..]].concat(),
+    );
+    let interrupt_and_check = |mut backup_process: Child, signal: Signal| {
+        kill_process(Pid::from_child(&backup_process), signal).unwrap();
+        assert_eq!(backup_process.wait().unwrap().code(), Some(130));
         assert_eq!(directory.count_with_prefix("state.backup"), 0);
     };
     interrupt_and_check(spawn_slow_backup(&directory, ""), Signal::INT);
-    let backup = spawn_slow_backup(&directory, "");
+    let backup_process = spawn_slow_backup(&directory, "");
     // The tests themselves may run under `nohup`.
-    let signal = match ignores_hangup(&backup) {
+    let signal = match ignores_hangup(&backup_process) {
         true => Signal::TERM,
         false => Signal::HUP,
     };
-    interrupt_and_check(backup, signal);
+    interrupt_and_check(backup_process, signal);
     // Ignore SIGHUP, as `nohup` does.
-    let backup = spawn_slow_backup(&directory, "trap '' HUP; ");
-    assert!(ignores_hangup(&backup), "it would end with its terminal");
-    interrupt_and_check(backup, Signal::INT);
+    let backup_process = spawn_slow_backup(&directory, "trap '' HUP; ");
+    assert!(
+        ignores_hangup(&backup_process),
+        "it would end with its terminal"
+    );
+    interrupt_and_check(backup_process, Signal::INT);
     drop(cluster);
 }
 
@@ -211,8 +217,8 @@ fn an_interrupted_backup_leaves_no_copy_of_the_data() {
 fn a_backup_of_a_group_without_a_log_fails_with_the_reason() {
     let directory = TestDir::new("backup-paxos");
     let cluster = Cluster::bootstrap(&directory, "paxos");
-    let backup = ["backup", "state.backup", "--config", "old/node-1.toml"];
-    let output = directory.expect_exit(2, &backup);
+    let backup_args = ["backup", "state.backup", "--config", "old/node-1.toml"];
+    let output = directory.expect_exit(2, &backup_args);
     assert!(output.contains("keeps no state"), "{output}");
     assert_eq!(directory.count_with_prefix("state.backup"), 0);
     drop(cluster);
@@ -238,7 +244,7 @@ fn a_backup_moves_to_another_node_when_its_source_dies() {
         );
     }
     let line = "backup state.backup --per-second 1MiB --config old/node-1.toml";
-    let backup = Command::new(crate::program())
+    let backup_process = Command::new(crate::program())
         .args(line.split(' '))
         .current_dir(&directory.0)
         .stdout(Stdio::null())
@@ -259,7 +265,7 @@ fn a_backup_moves_to_another_node_when_its_source_dies() {
     cluster.kill_node(source);
     // On a stalled machine the kill may come too late, or after an earlier failover.
     let is_interrupted = sources.len() == 1 && copied_bytes().is_ok_and(|bytes| bytes <= 1 << 20);
-    let output = backup.wait_with_output().unwrap();
+    let output = backup_process.wait_with_output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{stderr}");
     Backup::verify(&directory.0.join("state.backup")).unwrap();

@@ -88,9 +88,9 @@ fn a_node_that_is_added_later_rejects_revoked_certificates_too() {
     fs::write(&file, text).unwrap();
     let mut cluster = Cluster::start(directory.0.join("old"), addresses);
     cluster.add_node(&directory, 2);
-    let inspect = ["inspect", "--config", "old/node-2.toml"];
-    directory.expect_exit(0, &inspect);
-    let output = directory.expect_exit(2, &[&inspect[..], &["--operator", "stolen"]].concat());
+    let inspect_args = ["inspect", "--config", "old/node-2.toml"];
+    directory.expect_exit(0, &inspect_args);
+    let output = directory.expect_exit(2, &[&inspect_args[..], &["--operator", "stolen"]].concat());
     assert!(output.contains("no node answers"), "{output}");
 }
 
@@ -100,28 +100,28 @@ fn an_authority_is_replaced_while_the_cluster_runs() {
     let directory = TestDir::new("authority");
     let addresses = free_addresses(1);
     directory.expect_exit(0, &["found", "old", "--at", &join_addresses(&addresses)]);
-    let (old, stolen) = (directory.0.join("old"), directory.0.join("stolen"));
-    fs::create_dir(&stolen).unwrap();
+    let (old_dir, stolen_dir) = (directory.0.join("old"), directory.0.join("stolen"));
+    fs::create_dir(&stolen_dir).unwrap();
     for name in ["operator.pem", "operator.key"] {
-        fs::copy(old.join(name), stolen.join(name)).unwrap();
+        fs::copy(old_dir.join(name), stolen_dir.join(name)).unwrap();
     }
-    let cluster = Cluster::start(old.clone(), addresses);
+    let cluster = Cluster::start(old_dir.clone(), addresses);
     let kv_args = ["kv", "key", "value", "--config", "old/node-1.toml"];
     let old_certificate_args = [&kv_args[..], &["--operator", "stolen"]].concat();
     directory.expect_exit(0, &kv_args);
-    fs::remove_file(old.join("ca.key")).unwrap();
-    let certs =
+    fs::remove_file(old_dir.join("ca.key")).unwrap();
+    let run_certs =
         |status, args: &[&str]| directory.expect_exit(status, &[&["certs", "old"], args].concat());
-    certs(2, &["--renew"]);
+    run_certs(2, &["--renew"]);
     for step in [&["--replace", "ca"][..], &["--renew"], &["--drop-old-ca"]] {
         // An interrupted step is repeated.
-        certs(0, step);
-        certs(0, step);
+        run_certs(0, step);
+        run_certs(0, step);
         if step == ["--replace", "ca"] {
-            let output = certs(2, &["--drop-old-ca"]);
+            let output = run_certs(2, &["--drop-old-ca"]);
             assert!(output.contains("--renew"), "{output}");
             // A holder of a certificate from the old CA trusts both CAs.
-            fs::copy(old.join("ca.pem"), stolen.join("ca.pem")).unwrap();
+            fs::copy(old_dir.join("ca.pem"), stolen_dir.join("ca.pem")).unwrap();
             directory.expect_exit(0, &old_certificate_args);
         }
         cluster.send_sighup();
@@ -160,59 +160,59 @@ fn a_node_logs_the_validity_of_a_reloaded_certificate() {
 fn authority_is_replaced_again_if_its_key_leaks_during_rotation() {
     let directory = TestDir::new("authority-again");
     directory.expect_exit(0, &["certs", "new", "--nodes", "1"]);
-    let certs = |args: &[&str]| {
+    let run_certs = |args: &[&str]| {
         let output = directory.run(&[&["certs", "new"], args].concat());
         let message = String::from_utf8(output.stderr).unwrap();
         assert!(output.status.success(), "{message}");
         message
     };
-    let key = || fs::read(directory.0.join("new/ca.key")).unwrap();
-    let replace = ["--replace", "ca"];
-    assert!(!certs(&replace).contains("resuming"));
-    let leaked_contents = key();
+    let read_ca_key = || fs::read(directory.0.join("new/ca.key")).unwrap();
+    let replace_args = ["--replace", "ca"];
+    assert!(!run_certs(&replace_args).contains("resuming"));
+    let leaked_contents = read_ca_key();
     // The operator believes that the command was interrupted.
-    let message = certs(&replace);
+    let message = run_certs(&replace_args);
     assert!(
         message.contains("resuming") && message.contains("delete new/ca.key"),
         "{message}"
     );
-    assert_eq!(key(), leaked_contents);
+    assert_eq!(read_ca_key(), leaked_contents);
     // A copy of the directory may have lost its access rights.
     let set_key_mode = |mode| {
         let mode = fs::Permissions::from_mode(mode);
         fs::set_permissions(directory.0.join("new/ca.key"), mode).unwrap();
     };
     set_key_mode(0o644);
-    let message = directory.expect_exit(2, &[&["certs", "new"], &replace[..]].concat());
+    let message = directory.expect_exit(2, &[&["certs", "new"], &replace_args[..]].concat());
     assert!(
         message.contains("chmod 600") && message.contains("delete new/ca.key"),
         "{message}"
     );
-    assert_eq!(key(), leaked_contents);
+    assert_eq!(read_ca_key(), leaked_contents);
     set_key_mode(0o600);
 
-    certs(&["--renew"]);
+    run_certs(&["--renew"]);
     let read_trusted_cas = || fs::read_to_string(directory.0.join("new/ca.pem")).unwrap();
     let original_contents = read_trusted_cas();
-    let message = directory.expect_exit(2, &[&["certs", "new"], &replace[..]].concat());
+    let message = directory.expect_exit(2, &[&["certs", "new"], &replace_args[..]].concat());
     assert!(
         message.contains("new --renew`") && message.contains("delete new/ca.key"),
         "{message}"
     );
     assert_eq!(
-        (key(), read_trusted_cas()),
+        (read_ca_key(), read_trusted_cas()),
         (leaked_contents.clone(), original_contents)
     );
 
     fs::remove_file(directory.0.join("new/ca.key")).unwrap();
-    let message = certs(&replace);
+    let message = run_certs(&replace_args);
     assert!(
         message.contains("copied it before") && !message.contains("resuming"),
         "{message}"
     );
-    assert_ne!(key(), leaked_contents);
-    certs(&["--renew"]);
-    certs(&["--drop-old-ca"]);
+    assert_ne!(read_ca_key(), leaked_contents);
+    run_certs(&["--renew"]);
+    run_certs(&["--drop-old-ca"]);
     assert_eq!(read_trusted_cas().matches("BEGIN CERTIFICATE").count(), 1);
 }
 
@@ -261,8 +261,8 @@ fn the_old_authority_stays_for_a_certificate_whose_key_is_elsewhere() {
     directory.expect_exit(0, &["certs", "new", "--replace", "ca"]);
     let (key_file, moved_key) = (directory.0.join("new/node-2.key"), directory.0.join("away"));
     fs::rename(&key_file, &moved_key).unwrap();
-    let renew = ["certs", "new", "--renew"];
-    let output = directory.run(&renew);
+    let renew_args = ["certs", "new", "--renew"];
+    let output = directory.run(&renew_args);
     let message = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{message}");
     assert!(message.contains("node-2.pem is not renewed"), "{message}");
@@ -292,7 +292,7 @@ fn the_old_authority_stays_for_a_certificate_whose_key_is_elsewhere() {
     fs::write(&certificate, intact_pem).unwrap();
 
     fs::rename(&moved_key, &key_file).unwrap();
-    directory.expect_exit(0, &renew);
+    directory.expect_exit(0, &renew_args);
     // Once the new CA has issued the certificate, its key need not be in this directory.
     fs::rename(&key_file, &moved_key).unwrap();
     directory.expect_exit(0, &drop_old_ca_args);
@@ -315,8 +315,8 @@ fn an_invalid_certificate_file_does_not_block_other_renewals() {
     }
     // A saved authority, and the certificate of another program.
     for kind in ["pem", "key"] {
-        let saved = file(&format!("ca-old.{kind}"));
-        fs::copy(file(&format!("ca.{kind}")), saved).unwrap();
+        let saved_path = file(&format!("ca-old.{kind}"));
+        fs::copy(file(&format!("ca.{kind}")), saved_path).unwrap();
     }
     fs::write(file("web.pem"), FOREIGN_CERTIFICATE).unwrap();
     fs::write(file("web.key"), "its own").unwrap();
@@ -329,8 +329,8 @@ fn an_invalid_certificate_file_does_not_block_other_renewals() {
     fs::write(file("der.pem"), der).unwrap();
     fs::write(file("der.key"), "its own").unwrap();
     renew_expecting(0);
-    let [saved, current_ca] = ["ca-old.pem", "ca.pem"].map(|name| fs::read(file(name)).unwrap());
-    assert_eq!(saved, current_ca);
+    let [saved_ca, current_ca] = ["ca-old.pem", "ca.pem"].map(|name| fs::read(file(name)).unwrap());
+    assert_eq!(saved_ca, current_ca);
     assert_eq!(
         fs::read_to_string(file("web.pem")).unwrap(),
         FOREIGN_CERTIFICATE
@@ -356,12 +356,12 @@ fn a_revoked_certificate_fails_the_check_and_the_start() {
     let text = fs::read_to_string(&file).unwrap();
     let text = text.replace("[identity]\n", "[identity]\nrevoked = \"revoked.pem\"\n");
     fs::write(&file, text).unwrap();
-    let check = ["node", "--config", "old/node-1.toml", "--check"];
-    directory.expect_exit(0, &check);
+    let check_args = ["node", "--config", "old/node-1.toml", "--check"];
+    directory.expect_exit(0, &check_args);
     for (file, content) in files.iter().zip(leaked_contents) {
         fs::write(file, content).unwrap();
     }
-    for command in [&check[..], &check[..3]] {
+    for command in [&check_args[..], &check_args[..3]] {
         let output = directory.expect_exit(2, command);
         assert!(output.contains("has been revoked"), "{output}");
     }

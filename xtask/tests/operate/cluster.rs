@@ -160,9 +160,9 @@ impl Cluster {
         Self::start(directory.0.join("old"), addresses)
     }
 
-    /// Bootstraps and starts three Raft nodes that each host `groups` groups.
-    pub(crate) fn bootstrap_groups(directory: &TestDir, groups: u32) -> Self {
-        Self::bootstrap_with(directory, "raft", &format!("groups = {groups}"))
+    /// Bootstraps and starts three Raft nodes that each host `group_count` groups.
+    pub(crate) fn bootstrap_groups(directory: &TestDir, group_count: u32) -> Self {
+        Self::bootstrap_with(directory, "raft", &format!("groups = {group_count}"))
     }
 
     /// Three nodes whose files begin with `config_line`.
@@ -191,18 +191,18 @@ impl Cluster {
 
     /// Adds a node, starts it and promotes it. Returns its address.
     pub(crate) fn add_node(&mut self, directory: &TestDir, node: u16) -> String {
-        let members = |args: &[&str]| {
+        let run_members = |args: &[&str]| {
             let command = ["members", "--config", "old/node-1.toml"];
             directory.expect_exit(0, &[&command, args].concat())
         };
         let (address, name) = (free_addresses(1)[0].to_string(), node.to_string());
-        let output = members(&["--add", &address]);
+        let output = run_members(&["--add", &address]);
         assert!(
             output.starts_with(&format!("node {name} belongs")),
             "{output}"
         );
         self.start_node(node, Path::new(crate::program()));
-        members(&["--promote", &name]);
+        run_members(&["--promote", &name]);
         address
     }
 
@@ -468,17 +468,17 @@ pub(crate) async fn verify_keys(client: &Client, min_count: u64) -> u64 {
 
 /// Like `verify_keys`, for a load whose keys have the prefix `prefix`.
 pub(crate) async fn verify_keys_with_prefix(client: &Client, prefix: &str, min_count: u64) -> u64 {
-    let mut number = 0;
+    let mut key_count = 0;
     loop {
-        let (version, value) = get(client, &format!("{prefix}-{number}")).await;
+        let (version, value) = get(client, &format!("{prefix}-{key_count}")).await;
         if version == 0 {
             assert!(
-                number >= min_count,
-                "{number} of {min_count} keys are there"
+                key_count >= min_count,
+                "{key_count} of {min_count} keys are there"
             );
-            return number;
+            return key_count;
         }
-        assert_eq!(value[..], u64::to_le_bytes(number));
-        number += 1;
+        assert_eq!(value[..], u64::to_le_bytes(key_count));
+        key_count += 1;
     }
 }

@@ -70,7 +70,7 @@ async fn all_groups_are_backed_up_and_restored_together() {
     for load in &loads {
         load.wait_for_writes(20).await;
     }
-    let acknowledged = loads.each_ref().map(|load| load.write_count.load(SeqCst));
+    let acknowledged_counts = loads.each_ref().map(|load| load.write_count.load(SeqCst));
     let output = run(&directory, 0, "backup all --config old/node-1.toml");
     assert!(output.contains("3 groups of cluster"), "{output}");
     for load in loads {
@@ -79,14 +79,14 @@ async fn all_groups_are_backed_up_and_restored_together() {
     old_cluster.kill_all();
     assert_eq!(run(&directory, 0, "backup --verify all"), output);
 
-    for (size, algorithm) in [(1, "raft"), (3, "multipaxos")] {
-        let addresses = free_addresses(size);
+    for (node_count, algorithm) in [(1, "raft"), (3, "multipaxos")] {
+        let addresses = free_addresses(node_count);
         let address_list = join_addresses(&addresses);
         let line = format!("restore all {algorithm} --at {address_list} --algorithm {algorithm}");
         run(&directory, 0, &line);
         let new_cluster = Cluster::start(directory.0.join(algorithm), addresses);
         let client = new_cluster.client("client");
-        for (group, count) in GROUPS.into_iter().zip(acknowledged) {
+        for (group, count) in GROUPS.into_iter().zip(acknowledged_counts) {
             verify_keys(&client.group(group), count).await;
             write_keys(&client, group, 3).await;
         }
@@ -121,9 +121,9 @@ async fn a_partial_backup_of_groups_never_looks_complete() {
     let command = command.args(line.split(' ')).current_dir(&directory.0);
     let mut backup_process = command.spawn().unwrap();
     // The first group is complete, and the rate limit holds up the others.
-    let part = directory.0.join("all.part");
+    let partial_file = directory.0.join("all.part");
     block_until("the backup has begun", || {
-        fs::metadata(&part).is_ok_and(|part| part.len() > 50)
+        fs::metadata(&partial_file).is_ok_and(|partial_file| partial_file.len() > 50)
     });
     kill_process(Pid::from_child(&backup_process), Signal::KILL).unwrap();
     backup_process.wait().unwrap();
@@ -245,14 +245,14 @@ struct Service {
 
 impl Service {
     /// `placement` has the initial members of each group.
-    async fn start(cluster: &ClusterDir, nodes: u16, placement: &[(u32, &[u16])]) -> Self {
+    async fn start(cluster: &ClusterDir, node_count: u16, placement: &[(u32, &[u16])]) -> Self {
         let (mut hosts, mut replicas) = (Vec::new(), Vec::new());
-        for node in 1..=nodes {
+        for node in 1..=node_count {
             let settings = cluster.host_settings(NodeId(node)).unwrap();
             let host = cluster.start_host(settings).await.unwrap();
             for (group, members) in placement
                 .iter()
-                .filter(|(_, placed_on)| placed_on.contains(&node))
+                .filter(|(_, initial_members)| initial_members.contains(&node))
             {
                 let members = members.iter().copied().map(NodeId);
                 let settings = ReplicaSettings::new(GroupId(*group), members);
@@ -295,11 +295,11 @@ async fn the_groups_of_a_service_are_found_on_all_of_its_nodes() {
     }
     service.hosts[1].remove(GroupId(5)).await.unwrap();
     write_counts.remove(1);
-    let backup = format!(
+    let backup_command = format!(
         "backup all --cluster old --at {}",
         join_addresses(&addresses)
     );
-    run(&directory, 0, &backup);
+    run(&directory, 0, &backup_command);
     let assert_holds_all_keys = async |name: &str, addresses: &[SocketAddr]| {
         let new_cluster = ClusterDir::open_or_create(&directory.0.join(name), addresses).unwrap();
         let service = Service::start(&new_cluster, 1, &[(0, &[1]), (7, &[1]), (9, &[1])]).await;
@@ -329,7 +329,7 @@ async fn the_groups_of_a_service_are_found_on_all_of_its_nodes() {
 
     // Only node 3 knows of group 9.
     service.hosts.pop().unwrap().shutdown().await;
-    let error = run(&directory, 2, &backup);
+    let error = run(&directory, 2, &backup_command);
     assert!(
         error.contains("node 3 did not list") && error.contains("--nodes-down"),
         "{error}"

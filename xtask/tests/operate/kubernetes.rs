@@ -74,11 +74,11 @@ fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
     let address = free_addresses(1)[0].to_string();
     let bootstrap_args = ["found", "secret", "--disks-later", "--at", &address];
     pod.directory.expect_exit(0, &bootstrap_args);
-    let prepare = || {
+    let run_init_script = || {
         let init_output = pod.run(&pod.init_script, xtask);
         assert!(init_output.status.success(), "{init_output:?}");
     };
-    prepare();
+    run_init_script();
     assert_eq!(pod.container_command(), "node --config node.toml\n");
     // The operator has forgotten the certificate.
     fs::write(file("data/rejoin"), "").unwrap();
@@ -101,11 +101,11 @@ fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
             stderr.contains("only other nodes can readmit node 1"),
             "{stderr}"
         );
-        prepare();
+        run_init_script();
     }
     // The operator gives up, and the node starts on its disk.
     fs::remove_file(file("data/rejoining")).unwrap();
-    prepare();
+    run_init_script();
     assert_eq!(pod.container_command(), "node --config node.toml\n");
     fs::write(file("data/rejoin"), "").unwrap();
     assert_eq!(
@@ -156,14 +156,14 @@ fn a_pod_of_a_restored_cluster_waits_for_its_data() {
         "{output}"
     );
     assert!(status.success(), "{status}");
-    let check = ["node", "--check", "--config", "data/node.toml"];
-    pod.directory.expect_exit(0, &check);
+    let check_args = ["node", "--check", "--config", "data/node.toml"];
+    pod.directory.expect_exit(0, &check_args);
 }
 
 /// Publishes the files of `source` as version `version` of a mounted Secret, as the kubelet does.
 fn publish_secret(source: &Path, mount: &Path, version: u32) {
-    let name = format!("..version-{version}");
-    fs::create_dir_all(mount.join(&name)).unwrap();
+    let version_dir = format!("..version-{version}");
+    fs::create_dir_all(mount.join(&version_dir)).unwrap();
     // Only a key that root owns may be readable by its group.
     let is_root = rustix::process::geteuid().is_root();
     let mode = fs::Permissions::from_mode(if is_root { 0o440 } else { 0o400 });
@@ -177,14 +177,14 @@ fn publish_secret(source: &Path, mount: &Path, version: u32) {
         if !source.join(file).exists() {
             continue;
         }
-        let copy = mount.join(&name).join(file);
+        let copy = mount.join(&version_dir).join(file);
         fs::copy(source.join(file), &copy).unwrap();
         fs::set_permissions(copy, mode.clone()).unwrap();
         if !mount.join(file).is_symlink() {
             symlink(Path::new("..data").join(file), mount.join(file)).unwrap();
         }
     }
-    symlink(name, mount.join("..data_tmp")).unwrap();
+    symlink(version_dir, mount.join("..data_tmp")).unwrap();
     fs::rename(mount.join("..data_tmp"), mount.join("..data")).unwrap();
 }
 
@@ -202,21 +202,21 @@ fn pod_reads_settings_at_startup_and_reloads_certificates_from_the_secret() {
     ];
     pod.directory.expect_exit(0, &bootstrap_args);
     let update_secret = |version| publish_secret(&file("kube"), &file("secret"), version);
-    let prepare = || {
+    let init_and_read_config = || {
         let init_output = pod.run(&pod.init_script, file("xtask").to_str().unwrap());
         assert!(init_output.status.success(), "{init_output:?}");
         let text = fs::read_to_string(file("data/node.toml")).unwrap();
         text.parse::<toml::Table>().unwrap()
     };
     update_secret(1);
-    let mut expected = prepare();
-    assert!(expected.contains_key("disk"));
+    let mut expected_config = init_and_read_config();
+    assert!(expected_config.contains_key("disk"));
     let text = fs::read_to_string(file("kube/node-1.toml")).unwrap();
     let text = format!("calls_open = 99\ndisk = \"0a\"\n{text}");
     fs::write(file("kube/node-1.toml"), text).unwrap();
     update_secret(2);
-    expected.insert("calls_open".to_owned(), 99.into());
-    assert_eq!(prepare(), expected);
+    expected_config.insert("calls_open".to_owned(), 99.into());
+    assert_eq!(init_and_read_config(), expected_config);
 
     symlink("node.toml", file("data/node-1.toml")).unwrap();
     let cluster = Cluster::start(file("data"), addresses);
@@ -283,8 +283,8 @@ fn the_rollout_fails_if_any_request_to_the_api_fails() {
                 .current_dir(&directory.0)
                 .env("FAILING", failing_call.to_string());
             let output = command.output().unwrap();
-            let calls = fs::read_to_string(directory.0.join("calls")).unwrap();
-            let succeeds = calls.trim().parse::<u32>().unwrap() <= failing_call;
+            let call_count = fs::read_to_string(directory.0.join("calls")).unwrap();
+            let succeeds = call_count.trim().parse::<u32>().unwrap() <= failing_call;
             assert_eq!(
                 output.status.success(),
                 succeeds,

@@ -38,14 +38,14 @@ async fn write_large_values(client: &Client, count: u64) {
     }
 }
 
-/// The sorted latencies of small writes from several clients, until `stop` is set.
-async fn measure_latencies(client: &Client, stop: Arc<AtomicBool>) -> Vec<Duration> {
+/// The sorted latencies of small writes from several clients, until `stop_flag` is set.
+async fn measure_latencies(client: &Client, stop_flag: Arc<AtomicBool>) -> Vec<Duration> {
     let writers = (0..CLIENT_COUNT).map(|writer| {
-        let (client, stop) = (client.clone(), Arc::clone(&stop));
+        let (client, stop_flag) = (client.clone(), Arc::clone(&stop_flag));
         tokio::spawn(async move {
             let mut session = client.session(TIMEOUT).await.unwrap();
             let mut latencies = Vec::new();
-            while !stop.load(SeqCst) {
+            while !stop_flag.load(SeqCst) {
                 let (put, started_at) = (kv::put(&writer.to_le_bytes(), &[7; 256]), Instant::now());
                 session.call(put).await.expect("no request fails");
                 latencies.push(started_at.elapsed());
@@ -62,48 +62,48 @@ async fn measure_latencies(client: &Client, stop: Arc<AtomicBool>) -> Vec<Durati
 }
 
 fn print_percentiles(label: &str, latencies: &[Duration]) {
-    let permille =
+    let latency_at_permille =
         |share: usize| latencies[(latencies.len() * share / 1000).min(latencies.len() - 1)];
     println!(
         "{label}: {} writes, p50 {:?}, p99 {:?}, longest {:?}",
         latencies.len(),
-        permille(500),
-        permille(990),
-        permille(1000)
+        latency_at_permille(500),
+        latency_at_permille(990),
+        latency_at_permille(1000)
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_state_is_backed_up_and_no_request_fails() {
-    let mebibytes: u64 = env::var("STATE_MIB").map_or(16, |text| text.parse().unwrap());
+    let state_mebibytes: u64 = env::var("STATE_MIB").map_or(16, |text| text.parse().unwrap());
     let directory = TestDir::new("large");
     let cluster = Cluster::bootstrap(&directory, "raft");
     let client = cluster.client("client");
-    write_large_values(&client, mebibytes * 16).await;
+    write_large_values(&client, state_mebibytes * 16).await;
 
-    let stop = Arc::<AtomicBool>::default();
+    let stop_flag = Arc::<AtomicBool>::default();
     let baseline_load = {
-        let (client, stop) = (client.clone(), Arc::clone(&stop));
-        tokio::spawn(async move { measure_latencies(&client, stop).await })
+        let (client, stop_flag) = (client.clone(), Arc::clone(&stop_flag));
+        tokio::spawn(async move { measure_latencies(&client, stop_flag).await })
     };
     // Measure longer for a larger state, whose backup also takes longer.
-    let baseline_duration = Duration::from_secs((mebibytes / 16).clamp(1, 20));
+    let baseline_duration = Duration::from_secs((state_mebibytes / 16).clamp(1, 20));
     tokio::time::sleep(baseline_duration).await;
-    stop.store(true, SeqCst);
+    stop_flag.store(true, SeqCst);
     print_percentiles("before", &baseline_load.await.unwrap());
 
-    stop.store(false, SeqCst);
+    stop_flag.store(false, SeqCst);
     let concurrent_load = {
-        let (client, stop) = (client.clone(), Arc::clone(&stop));
-        tokio::spawn(async move { measure_latencies(&client, stop).await })
+        let (client, stop_flag) = (client.clone(), Arc::clone(&stop_flag));
+        tokio::spawn(async move { measure_latencies(&client, stop_flag).await })
     };
     let started_at = Instant::now();
     let args = ["backup", "large.backup", "--config", "old/node-1.toml"];
     tokio::task::block_in_place(|| directory.expect_exit(0, &args));
     let elapsed = started_at.elapsed();
-    stop.store(true, SeqCst);
+    stop_flag.store(true, SeqCst);
     print_percentiles("during", &concurrent_load.await.unwrap());
-    let size = directory.0.join("large.backup").metadata().unwrap().len();
-    println!("backup: {size} bytes in {elapsed:?}");
-    assert!(size >= mebibytes << 20);
+    let backup_bytes = directory.0.join("large.backup").metadata().unwrap().len();
+    println!("backup: {backup_bytes} bytes in {elapsed:?}");
+    assert!(backup_bytes >= state_mebibytes << 20);
 }

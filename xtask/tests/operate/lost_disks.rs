@@ -44,8 +44,8 @@ fn start_on_blank_volume(directory: &TestDir, cluster: &mut Cluster, node: u16) 
     let file = cluster.config_path(node);
     let _ = fs::remove_dir_all(cluster.dir.join(format!("data-{node}")));
     fs::copy(file.with_extension("secret"), &file).unwrap();
-    let format = ["node", "--format", "--config", file.to_str().unwrap()];
-    block_in_place(|| directory.expect_exit(0, &format));
+    let format_args = ["node", "--format", "--config", file.to_str().unwrap()];
+    block_in_place(|| directory.expect_exit(0, &format_args));
     start(cluster, node);
 }
 
@@ -71,7 +71,7 @@ async fn assert_waiting_for_node_3(cluster: &Cluster, group: GroupId) {
 async fn two_blank_disks_form_no_cluster(algorithm: &str, config_line: &str) {
     let directory = TestDir::new(&format!("blank-{algorithm}-{}", config_line.len()));
     let group = GroupId(config_line.starts_with("groups").into());
-    let kv = |args: &[&str]| {
+    let run_kv = |args: &[&str]| {
         let command = [&["kv", "--config", "old/node-3.toml"], args].concat();
         block_in_place(|| directory.expect_exit(0, &command))
     };
@@ -79,7 +79,7 @@ async fn two_blank_disks_form_no_cluster(algorithm: &str, config_line: &str) {
     for node in 1..=3 {
         start_on_blank_volume(&directory, &mut cluster, node);
     }
-    kv(&["key", "value"]);
+    run_kv(&["key", "value"]);
     let has_bootstrapped = |status: &Value| status["bootstrap_awaits"] == json!([]);
     wait_for_all_nodes(&cluster, "has bootstrapped", has_bootstrapped).await;
 
@@ -88,7 +88,7 @@ async fn two_blank_disks_form_no_cluster(algorithm: &str, config_line: &str) {
     for node in [2, 3] {
         start(&mut cluster, node);
     }
-    assert_eq!(kv(&["key"]), "value\n");
+    assert_eq!(run_kv(&["key"]), "value\n");
 
     cluster.kill_all();
     for node in [1, 2] {

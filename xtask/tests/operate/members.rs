@@ -44,7 +44,7 @@ fn every_group_adds_a_node() {
     let directory = TestDir::new("members-groups");
     let run = |status, args: &[&str]| directory.expect_exit(status, args);
     let mut cluster = Cluster::bootstrap_groups(&directory, 3);
-    let members = |args: &[&str]| run(0, &[&["members"], args, &CONFIG_ARGS].concat());
+    let run_members = |args: &[&str]| run(0, &[&["members"], args, &CONFIG_ARGS].concat());
     let transfer_all_groups_to_node_4 = || {
         for group in ["1", "2", "3"] {
             let lead_args = ["members", "--lead", "4", "--group", group];
@@ -59,11 +59,11 @@ fn every_group_adds_a_node() {
             }
         }
     };
-    let output = members(&["--add", &free_addresses(1)[0].to_string()]);
+    let output = run_members(&["--add", &free_addresses(1)[0].to_string()]);
     assert!(output.contains("all 3 groups"), "{output}");
     let program = Path::new(crate::program());
     cluster.start_node(4, program);
-    members(&["--promote", "4"]);
+    run_members(&["--promote", "4"]);
     let mut tables = (0..3).map(|_| {
         transfer_all_groups_to_node_4();
         run(0, &[&["inspect"], &CONFIG_ARGS[..]].concat())
@@ -77,10 +77,13 @@ fn every_group_adds_a_node() {
         );
     }
 
-    let backup = ["backup", "one-group"];
+    let backup_args = ["backup", "one-group"];
     let output = run(0, &[&["backup", "all-groups"], &CONFIG_ARGS[..]].concat());
     assert!(output.contains("3 groups of cluster"), "{output}");
-    run(0, &[&backup[..], &["--group", "2"], &CONFIG_ARGS].concat());
+    run(
+        0,
+        &[&backup_args[..], &["--group", "2"], &CONFIG_ARGS].concat(),
+    );
     run(0, &["backup", "one-group", "--verify"]);
 
     cluster.kill_node(4);
@@ -95,11 +98,11 @@ fn every_group_adds_a_node() {
     cluster.start_node(4, program);
     transfer_all_groups_to_node_4();
     // A node that has left one group remains a member of the other groups.
-    let output = members(&["--remove", "2", "--group", "1"]);
+    let output = run_members(&["--remove", "2", "--group", "1"]);
     assert!(!output.contains("stop it"), "{output}");
     let table = run(0, &[&["inspect"], &CONFIG_ARGS[..]].concat());
     assert!(!table.contains("no member"), "{table}");
-    let output = members(&["--remove", "2"]);
+    let output = run_members(&["--remove", "2"]);
     assert!(output.contains("gone in every group: stop it"), "{output}");
     let table = run(0, &[&["inspect"], &CONFIG_ARGS[..]].concat());
     assert!(table.contains("no member"), "{table}");
@@ -136,10 +139,10 @@ fn kv_command_writes_reads_and_reports_errors() {
 fn the_file_of_a_running_node_can_be_checked() {
     let directory = TestDir::new("check");
     let cluster = Cluster::bootstrap(&directory, "raft");
-    let kv = ["kv", "greeting", "hello"];
-    directory.expect_exit(0, &[&kv[..], &CONFIG_ARGS].concat());
-    let check = ["node", "--check"];
-    directory.expect_exit(0, &[&check[..], &CONFIG_ARGS].concat());
+    let kv_args = ["kv", "greeting", "hello"];
+    directory.expect_exit(0, &[&kv_args[..], &CONFIG_ARGS].concat());
+    let check_args = ["node", "--check"];
+    directory.expect_exit(0, &[&check_args[..], &CONFIG_ARGS].concat());
     drop(cluster);
 }
 
@@ -172,15 +175,15 @@ fn wal_shows_the_entry_of_the_named_group() {
         .min_by_key(|entry| entry.parse::<u64>().unwrap())
         .unwrap();
     cluster.stop_node(1);
-    let wal = |status, args: &[&str]| {
+    let run_wal = |status, args: &[&str]| {
         directory.expect_exit(status, &[&["wal", "old/data-1"], args].concat())
     };
     for (group, entry, value) in &writes {
-        let output = wal(0, &["--entry", entry, "--group", group]);
+        let output = run_wal(0, &["--entry", entry, "--group", group]);
         assert!(output.contains(&value[..16]), "{output}");
     }
-    let output = wal(2, &["--entry", common_index]);
+    let output = run_wal(2, &["--entry", common_index]);
     assert!(output.contains("--group 1"), "{output}");
-    let output = wal(2, &["--entry", common_index, "--group", "3"]);
+    let output = run_wal(2, &["--entry", common_index, "--group", "3"]);
     assert!(output.contains("no entry of group 3"), "{output}");
 }

@@ -12,15 +12,15 @@ fn replace_in(file: &Path, from: &str, to: &str) {
     fs::write(file, text.replacen(from, to, 1)).unwrap();
 }
 
-/// Node 1 has the line `mismatched` where nodes 2 and 3 have `common_line`.
+/// Node 1 has the line `mismatched_line` where nodes 2 and 3 have `common_line`.
 async fn assert_mismatched_node_does_not_serve(
     algorithm: &str,
     setting: &str,
-    (common_line, mismatched): (&str, &str),
+    (common_line, mismatched_line): (&str, &str),
 ) {
     let directory = TestDir::new(&format!(
         "differ-{algorithm}-{setting}-{}",
-        mismatched.replace(['"', ' '], "")
+        mismatched_line.replace(['"', ' '], "")
     ));
     let addresses = free_addresses(3);
     let address_list = join_addresses(&addresses);
@@ -45,7 +45,7 @@ async fn assert_mismatched_node_does_not_serve(
             );
         }
         if node == 1 {
-            replace_in(&cluster.config_path(node), common_line, mismatched);
+            replace_in(&cluster.config_path(node), common_line, mismatched_line);
         }
         cluster.start_node(node, crate::program().as_ref());
     }
@@ -58,15 +58,15 @@ async fn assert_mismatched_node_does_not_serve(
         for node in 1..=3 {
             cluster.wait_for_log(node, &format!("the setting `{setting}` is"));
         }
-        let kv = |status, file, args: &[&str]| {
+        let run_kv = |status, file, args: &[&str]| {
             directory.expect_exit(status, &[&["kv", "--config", file], args].concat())
         };
         for key in ["a", "b", "c"] {
-            kv(0, "old/node-2.toml", &[key, "value"]);
+            run_kv(0, "old/node-2.toml", &[key, "value"]);
             match setting {
                 // With this file the client itself would route the key to the wrong group.
-                "groups" => assert!(kv(2, "old/node-1.toml", &[key]).contains("`groups`")),
-                _ => assert_eq!(kv(0, "old/node-1.toml", &[key]), "value\n"),
+                "groups" => assert!(run_kv(2, "old/node-1.toml", &[key]).contains("`groups`")),
+                _ => assert_eq!(run_kv(0, "old/node-1.toml", &[key]), "value\n"),
             }
         }
         let inspect_output = directory.run(&["inspect", "--config", "old/node-2.toml"]);
@@ -103,7 +103,7 @@ async fn a_node_with_another_algorithm_does_not_serve() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_other_settings_is_not_readmitted() {
-    for (algorithm, common_line, mismatched, expected) in [
+    for (algorithm, common_line, mismatched_line, expected) in [
         (
             "twophase",
             "shards = 4",
@@ -124,12 +124,12 @@ async fn a_node_with_other_settings_is_not_readmitted() {
         })
         .await;
         cluster.kill_node(1);
-        replace_in(&cluster.config_path(1), common_line, mismatched);
-        let rejoin = ["node", "--config", "old/node-1.toml", "--rejoin", "old"];
-        let error = block_in_place(|| directory.expect_exit(2, &rejoin));
+        replace_in(&cluster.config_path(1), common_line, mismatched_line);
+        let rejoin_args = ["node", "--config", "old/node-1.toml", "--rejoin", "old"];
+        let error = block_in_place(|| directory.expect_exit(2, &rejoin_args));
         assert!(error.contains(expected), "{error}");
         // Nothing was changed: the node starts on its disk again.
-        replace_in(&cluster.config_path(1), mismatched, common_line);
+        replace_in(&cluster.config_path(1), mismatched_line, common_line);
         cluster.start_node(1, crate::program().as_ref());
         wait_for_all_nodes(&cluster, "is connected again", |status| {
             status["connected"].as_array().unwrap().len() == 2
@@ -149,16 +149,16 @@ fn the_check_follows_the_references_in_the_node_file() {
     cluster.signal(1, rustix::process::Signal::HUP);
     cluster.wait_for_log(1, "names node 9, which is not a member");
     cluster.kill_all();
-    let (file, check) = (
+    let (file, check_args) = (
         cluster.config_path(1),
         ["node", "--config", "old/node-1.toml", "--check"],
     );
-    let output = directory.expect_exit(2, &check);
+    let output = directory.expect_exit(2, &check_args);
     assert!(output.contains("node 9, which is not a member"), "{output}");
     replace_in(&file, "[1, 9]", "[1, 2]");
-    directory.expect_exit(0, &check);
-    let link = "[link]\nseed = 1\ncommands = [\"dealy 2 1ms\"]\n[identity]";
-    replace_in(&file, "[identity]", link);
-    let output = directory.expect_exit(2, &check);
+    directory.expect_exit(0, &check_args);
+    let link_section = "[link]\nseed = 1\ncommands = [\"dealy 2 1ms\"]\n[identity]";
+    replace_in(&file, "[identity]", link_section);
+    let output = directory.expect_exit(2, &check_args);
     assert!(output.contains("cannot read link command"), "{output}");
 }

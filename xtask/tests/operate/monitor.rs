@@ -32,13 +32,17 @@ fn wait_for_status(address: SocketAddr, request: &str, status: u16) -> String {
     })
 }
 
-/// Adds a `monitor` address and `lines` to the files of nodes 1 to 3 of a stopped cluster.
-fn enable_monitoring(dir: &Path, lines: &str) -> [SocketAddr; 3] {
+/// Adds a `monitor` address and `extra_settings` to the files of nodes 1 to 3 of a stopped cluster.
+fn enable_monitoring(dir: &Path, extra_settings: &str) -> [SocketAddr; 3] {
     let monitor_addresses: [SocketAddr; 3] = free_addresses(3).try_into().unwrap();
     for (node, address) in (1..).zip(monitor_addresses) {
         let file = dir.join(format!("node-{node}.toml"));
         let config = fs::read_to_string(&file).unwrap();
-        fs::write(&file, format!("monitor = \"{address}\"\n{lines}{config}")).unwrap();
+        fs::write(
+            &file,
+            format!("monitor = \"{address}\"\n{extra_settings}{config}"),
+        )
+        .unwrap();
     }
     monitor_addresses
 }
@@ -65,9 +69,9 @@ fn metrics_and_leadership_transfers_are_per_group() {
             "raft",
         ],
     );
-    let addresses = enable_monitoring(&directory.0.join("old"), "groups = 4\n");
+    let monitor_addresses = enable_monitoring(&directory.0.join("old"), "groups = 4\n");
     let _cluster = Cluster::start(directory.0.join("old"), node_addresses);
-    let pages = addresses.map(|address| {
+    let pages = monitor_addresses.map(|address| {
         wait_for_status(address, "GET /readyz", 200);
         wait_for_status(address, "GET /metrics", 200)
     });
@@ -84,8 +88,8 @@ fn metrics_and_leadership_transfers_are_per_group() {
     let lead_args = ["members", "--config", "old/node-1.toml", "--lead", "3"];
     let output = directory.expect_exit(2, &lead_args);
     assert!(output.contains("--group"), "{output}");
-    let group_2 = [&lead_args[..], &["--group", "2"]].concat();
-    let output = directory.expect_exit(0, &group_2);
+    let group_2_args = [&lead_args[..], &["--group", "2"]].concat();
+    let output = directory.expect_exit(0, &group_2_args);
     assert!(output.contains("node 3 leads"), "{output}");
     let unknown_group_args = [&lead_args[..], &["--group", "9"]].concat();
     assert!(
@@ -106,16 +110,16 @@ fn a_node_without_the_leaders_of_its_shards_is_not_ready() {
         &[&bootstrap_args[..], &[&join_addresses(&node_addresses)]].concat(),
     );
     let dir = directory.0.join("old");
-    let addresses = enable_monitoring(&dir, "shards = 2\n");
+    let monitor_addresses = enable_monitoring(&dir, "shards = 2\n");
     let mut cluster = Cluster::stopped(dir, node_addresses);
     let program = Path::new(crate::program());
     cluster.start_node(1, program);
-    wait_for_status(addresses[0], "GET /livez", 200);
-    assert!(wait_for_status(addresses[0], "GET /readyz", 503).contains("no leader"));
-    let page = wait_for_status(addresses[0], "GET /metrics", 200);
+    wait_for_status(monitor_addresses[0], "GET /livez", 200);
+    assert!(wait_for_status(monitor_addresses[0], "GET /readyz", 503).contains("no leader"));
+    let page = wait_for_status(monitor_addresses[0], "GET /metrics", 200);
     assert!(page.contains("\nconsensus_leader_known 0\n"), "{page}");
     cluster.start_node(2, program);
-    wait_for_status(addresses[0], "GET /readyz", 200);
+    wait_for_status(monitor_addresses[0], "GET /readyz", 200);
 }
 
 /// Regression test: these nodes were always ready, because they elect no leader.
@@ -127,8 +131,8 @@ fn a_node_without_elections_is_ready_only_while_it_reaches_the_nodes_that_it_nee
         ("threephase", "the coordinator: no connection to node 1"),
     ] {
         let directory = TestDir::new(&format!("monitored-{algorithm}"));
-        let addresses = free_addresses(3);
-        let address_list = join_addresses(&addresses);
+        let node_addresses = free_addresses(3);
+        let address_list = join_addresses(&node_addresses);
         directory.expect_exit(
             0,
             &[
@@ -142,7 +146,7 @@ fn a_node_without_elections_is_ready_only_while_it_reaches_the_nodes_that_it_nee
         );
         let dir = directory.0.join("old");
         let [monitor_1, monitor_2, _] = enable_monitoring(&dir, "");
-        let mut cluster = Cluster::stopped(dir, addresses);
+        let mut cluster = Cluster::stopped(dir, node_addresses);
         let program = Path::new(crate::program());
         cluster.start_node(1, program);
         assert!(wait_for_status(monitor_1, "GET /readyz", 503).contains("cannot reach"));
@@ -169,12 +173,12 @@ async fn no_node_shows_a_leader_when_the_coordinator_has_lost_its_majority() {
         &[&bootstrap_args[..], &[&join_addresses(&node_addresses)]].concat(),
     );
     let dir = directory.0.join("old");
-    let coordinator = "coordinator = \"replicated\"\n";
-    let addresses = enable_monitoring(&dir, coordinator);
+    let coordinator_setting = "coordinator = \"replicated\"\n";
+    let monitor_addresses = enable_monitoring(&dir, coordinator_setting);
     for node in [4, 5] {
         let file = dir.join(format!("node-{node}.toml"));
         let config = fs::read_to_string(&file).unwrap();
-        fs::write(&file, format!("{coordinator}{config}")).unwrap();
+        fs::write(&file, format!("{coordinator_setting}{config}")).unwrap();
     }
     let mut cluster = Cluster::start(dir, node_addresses);
 
@@ -199,8 +203,8 @@ async fn no_node_shows_a_leader_when_the_coordinator_has_lost_its_majority() {
     cluster.kill_node(5);
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        let pages =
-            [0, 1, 2].map(|node: usize| wait_for_status(addresses[node], "GET /metrics", 200));
+        let pages = [0, 1, 2]
+            .map(|node: usize| wait_for_status(monitor_addresses[node], "GET /metrics", 200));
         // The alert takes the maximum of this metric, so at least one node must export it.
         if sum_metric(&pages, "consensus_leader_known ") == 0.0 {
             let page = &pages[2];
@@ -210,7 +214,7 @@ async fn no_node_shows_a_leader_when_the_coordinator_has_lost_its_majority() {
         assert!(Instant::now() < deadline, "a node still shows a leader");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let body = wait_for_status(addresses[0], "GET /readyz", 503);
+    let body = wait_for_status(monitor_addresses[0], "GET /readyz", 503);
     assert!(body.contains("a majority of the replicas"), "{body}");
 }
 
@@ -230,13 +234,13 @@ async fn nodes_report_their_health() {
     wait_for_status(monitor_addresses[0], "GET /readyz", 200);
     let load = Load::start(cluster.client("client"));
     load.wait_for_writes(50).await;
-    let written = load.finish().await;
+    let write_count = load.finish().await;
 
     let pages = monitor_addresses.map(|address| wait_for_status(address, "GET /metrics", 200));
     let sum = |name: &str| sum_metric(&pages, name);
     assert_eq!(sum("consensus_is_leader "), 1.0);
     assert_eq!(sum("consensus_leader_known "), 3.0);
-    assert!(sum("consensus_call_duration_seconds_count ") >= written as f64);
+    assert!(sum("consensus_call_duration_seconds_count ") >= write_count as f64);
     assert!(sum("consensus_disk_syncs_total ") > 0.0);
     assert_eq!(sum("consensus_peer_connected{peer=\"1\"} "), 2.0);
     assert_eq!(

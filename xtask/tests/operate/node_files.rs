@@ -58,8 +58,8 @@ impl ClusterFiles {
 #[test]
 fn disk_is_formatted_only_once() {
     let cluster = ClusterFiles::new();
-    let format = ["node", "--config", "3.toml", "--format"];
-    let output = cluster.expect_success(&format);
+    let format_args = ["node", "--config", "3.toml", "--format"];
+    let output = cluster.expect_success(&format_args);
     let disk = output.trim().rsplit(' ').next().unwrap();
     assert_eq!(disk.len(), 32, "{output}");
     let config = fs::read_to_string(cluster.file("3.toml")).unwrap();
@@ -68,21 +68,21 @@ fn disk_is_formatted_only_once() {
         "{config}"
     );
     // As the help text says, formatting twice is harmless.
-    assert!(cluster.expect_success(&format).contains("already"));
+    assert!(cluster.expect_success(&format_args).contains("already"));
     assert_eq!(fs::read_to_string(cluster.file("3.toml")).unwrap(), config);
 
     fs::remove_dir_all(cluster.file("data-3")).unwrap();
-    let output = cluster.expect_rejection(&format);
+    let output = cluster.expect_rejection(&format_args);
     assert!(
         output.contains(disk) && output.contains("--rejoin"),
         "{output}"
     );
     assert!(!cluster.file("data-3").exists());
-    for start in [
+    for start_args in [
         &["node", "--config", "3.toml"][..],
         &["node", "--config", "3.toml", "--check"],
     ] {
-        let output = cluster.expect_rejection(start);
+        let output = cluster.expect_rejection(start_args);
         assert!(output.contains("a blank disk has forgotten"), "{output}");
     }
 
@@ -91,14 +91,14 @@ fn disk_is_formatted_only_once() {
         config.replace(&format!("disk = \"{disk}\"\n"), ""),
     )
     .unwrap();
-    cluster.expect_success(&format);
+    cluster.expect_success(&format_args);
 }
 
 #[test]
 fn a_check_names_every_problem_and_changes_nothing() {
     let cluster = ClusterFiles::new();
-    let check = ["node", "--config", "1.toml", "--check"];
-    let output = cluster.expect_rejection(&check);
+    let check_args = ["node", "--config", "1.toml", "--check"];
+    let output = cluster.expect_rejection(&check_args);
     assert_eq!(output.lines().count(), 1, "{output}");
     assert!(output.contains("holds no log; format it"), "{output}");
     assert!(!cluster.file("data-1").exists());
@@ -109,19 +109,19 @@ fn a_check_names_every_problem_and_changes_nothing() {
         names.sort();
         names
     };
-    let before = names();
-    cluster.expect_success(&check);
-    assert_eq!(names(), before);
+    let names_before = names();
+    cluster.expect_success(&check_args);
+    assert_eq!(names(), names_before);
 
     let valid_config = fs::read_to_string(cluster.file("1.toml")).unwrap();
     let listen = valid_config.split('"').nth(5).unwrap().to_owned();
-    let occupied = UdpSocket::bind(&listen).unwrap();
+    let blocking_socket = UdpSocket::bind(&listen).unwrap();
     let invalid_config = valid_config
         .replace("\"raft\"", "\"craft\"")
         .replace("node-1.key", "node-2.key");
     let invalid_config = invalid_config.replacen("[[peer]]\nnode = 2", "[[peer]]\nnode = 3", 1);
     fs::write(cluster.file("1.toml"), invalid_config).unwrap();
-    let output = cluster.expect_rejection(&check);
+    let output = cluster.expect_rejection(&check_args);
     for problem in [
         "algorithm `craft` is not one of",
         "node 3 has two [[peer]] entries",
@@ -131,7 +131,7 @@ fn a_check_names_every_problem_and_changes_nothing() {
         let lines = output.lines().filter(|line| line.contains(problem));
         assert_eq!(lines.count(), 1, "{problem}: {output}");
     }
-    drop(occupied);
+    drop(blocking_socket);
 }
 
 /// A removed initial member keeps its entry, and another node may have its address by then. With
@@ -144,14 +144,14 @@ fn duplicate_address_prevents_startup_only_with_fixed_members() {
     let address = |node: usize| text.rsplit('"').nth(2 * (3 - node) + 1).unwrap();
     let text = text.replace(address(3), address(2));
     let node_args = ["node", "--config", "1.toml"];
-    let check = [&node_args[..], &["--check"]].concat();
+    let check_args = [&node_args[..], &["--check"]].concat();
     let duplicate_address_error = format!(
         "nodes 2 and 3 have the same address in their [[peer]], {}",
         address(2)
     );
 
     fs::write(&file, text.replace("\"raft\"", "\"paxos\"")).unwrap();
-    for command in [&node_args[..], &check] {
+    for command in [&node_args[..], &check_args] {
         let output = cluster.expect_rejection(command);
         assert!(
             output.contains(&duplicate_address_error) && !output.contains("removed"),
@@ -160,7 +160,7 @@ fn duplicate_address_prevents_startup_only_with_fixed_members() {
     }
     fs::write(&file, &text).unwrap();
     cluster.expect_success(&[&node_args[..], &["--format"]].concat());
-    let output = cluster.expect_rejection(&check);
+    let output = cluster.expect_rejection(&check_args);
     assert!(
         output.contains(&duplicate_address_error) && output.contains("removed"),
         "{output}"
@@ -177,14 +177,14 @@ fn a_check_names_a_file_that_the_node_cannot_write() {
         return;
     }
     let cluster = ClusterFiles::new();
-    let node = ["node", "--config", "1.toml"];
-    cluster.expect_success(&[&node[..], &["--format"]].concat());
+    let node_args = ["node", "--config", "1.toml"];
+    cluster.expect_success(&[&node_args[..], &["--format"]].concat());
     let lock = cluster.file("data-1/lock");
     fs::write(&lock, "").unwrap();
     fs::set_permissions(&lock, fs::Permissions::from_mode(0o400)).unwrap();
-    let output = cluster.expect_rejection(&[&node[..], &["--check"]].concat());
+    let output = cluster.expect_rejection(&[&node_args[..], &["--check"]].concat());
     assert!(output.contains("cannot lock data-1/lock"), "{output}");
-    assert!(cluster.expect_rejection(&node).contains("data-1/lock"));
+    assert!(cluster.expect_rejection(&node_args).contains("data-1/lock"));
 }
 
 /// A service manager retries a failed start, and monitoring would take each counted start for a
@@ -192,16 +192,19 @@ fn a_check_names_a_file_that_the_node_cannot_write() {
 #[test]
 fn a_start_that_cannot_succeed_is_not_counted() {
     let cluster = ClusterFiles::new();
-    let node = ["node", "--config", "1.toml"];
-    cluster.expect_success(&[&node[..], &["--format"]].concat());
-    let before = fs::read(cluster.file("data-1/identity")).unwrap();
+    let node_args = ["node", "--config", "1.toml"];
+    cluster.expect_success(&[&node_args[..], &["--format"]].concat());
+    let identity_before = fs::read(cluster.file("data-1/identity")).unwrap();
     let file = cluster.file("1.toml");
     let valid_config = fs::read_to_string(&file).unwrap();
     let assert_start_rejected = |text: &str, reason: &str| {
         fs::write(&file, text).unwrap();
-        let output = cluster.expect_rejection(&node);
+        let output = cluster.expect_rejection(&node_args);
         assert!(output.contains(reason), "{output}");
-        assert_eq!(fs::read(cluster.file("data-1/identity")).unwrap(), before);
+        assert_eq!(
+            fs::read(cluster.file("data-1/identity")).unwrap(),
+            identity_before
+        );
         assert!(!cluster.file("data-1/0000000000000001.wal").exists());
     };
     assert_start_rejected(
@@ -209,16 +212,19 @@ fn a_start_that_cannot_succeed_is_not_counted() {
         "node/2",
     );
 
-    let monitor = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = monitor.local_addr().unwrap();
+    let monitor_listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = monitor_listener.local_addr().unwrap();
     let monitored_config = format!("monitor = \"{address}\"\n{valid_config}");
     assert_start_rejected(&monitored_config, &format!("cannot listen at {address}"));
     let listen = valid_config.split("listen = \"").nth(1).unwrap();
     let (listen, _) = listen.split_once('"').unwrap();
-    let _occupied = UdpSocket::bind(listen).unwrap();
+    let _blocking_socket = UdpSocket::bind(listen).unwrap();
     assert_start_rejected(&valid_config, &format!("cannot listen at {listen}"));
-    for occupied in [listen, &address.to_string()] {
-        assert_start_rejected(&monitored_config, &format!("cannot listen at {occupied}"));
+    for occupied_address in [listen, &address.to_string()] {
+        assert_start_rejected(
+            &monitored_config,
+            &format!("cannot listen at {occupied_address}"),
+        );
     }
 }
 
@@ -231,10 +237,14 @@ fn certificates_are_renewed_in_place_and_their_directory_is_private() {
         .mode();
     assert_eq!(mode & 0o777, 0o700);
     let read = |name: &str| fs::read(cluster.file("certs").join(name)).unwrap();
-    let before = (read("node-1.pem"), read("node-1.key"), read("ca.pem"));
+    let files_before = (read("node-1.pem"), read("node-1.key"), read("ca.pem"));
     cluster.expect_success(&["certs", "certs", "--renew", "--days", "7"]);
-    let after = (read("node-1.pem"), read("node-1.key"), read("ca.pem"));
-    assert!(before.0 != after.0 && before.1 == after.1 && before.2 == after.2);
+    let files_after = (read("node-1.pem"), read("node-1.key"), read("ca.pem"));
+    assert!(
+        files_before.0 != files_after.0
+            && files_before.1 == files_after.1
+            && files_before.2 == files_after.2
+    );
     cluster.expect_success(&["node", "--config", "1.toml", "--format"]);
     cluster.expect_success(&["node", "--config", "1.toml", "--check"]);
     assert!(
@@ -250,13 +260,13 @@ fn all_certificates_are_renewed_even_if_stdout_is_closed() {
     let cluster = ClusterFiles::new();
     let read = |name: &str| fs::read(cluster.file("certs").join(name)).unwrap();
     let names = ["client.pem", "node-1.pem", "node-3.pem", "operator.pem"];
-    let before = names.map(read);
+    let content_before = names.map(read);
     let status = cluster
         .0
         .exit_code_with_closed_stdout(&["certs", "certs", "--renew"]);
     assert_eq!(status, Some(0));
-    for (name, before) in names.into_iter().zip(before) {
-        assert_ne!(read(name), before, "{name}");
+    for (name, content_before) in names.into_iter().zip(content_before) {
+        assert_ne!(read(name), content_before, "{name}");
     }
 }
 
@@ -293,10 +303,13 @@ fn commands_to_paste_are_quoted() {
 #[test]
 fn a_typo_in_the_log_filter_is_named_and_stops_no_node() {
     let cluster = ClusterFiles::new();
-    let mut format = cluster
+    let mut format_command = cluster
         .0
         .command(&["node", "--config", "1.toml", "--format"]);
-    let output = format.env("RUST_LOG", "raft=verbose").output().unwrap();
+    let output = format_command
+        .env("RUST_LOG", "raft=verbose")
+        .output()
+        .unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(0), "{stderr}");
     assert!(
@@ -397,10 +410,10 @@ fn certificates_of_another_cluster_replace_no_file() {
         files.sort();
         files
     };
-    let before = read_all_files();
+    let files_before = read_all_files();
     let output = cluster.expect_rejection(&["certs", "certs"]);
     assert!(output.contains("--renew"), "{output}");
-    assert!(read_all_files() == before, "the files are the same");
+    assert!(read_all_files() == files_before, "the files are the same");
 
     // A directory of the user's own, whatever its name.
     fs::create_dir_all(cluster.file("new/unfinished/mine")).unwrap();
@@ -445,13 +458,13 @@ fn a_start_with_another_clusters_files_changes_nothing_in_the_directory() {
     let node = cluster.start("a/node-1.toml", is_bootstrapped);
     drop(node);
 
-    let before = read();
+    let content_before = read();
     let other_config = fs::read_to_string(cluster.file("b/node-1.toml")).unwrap();
     let other_config = other_config.replace("\"data-1\"", "\"../a/data-1\"");
     fs::write(cluster.file("b/node-1.toml"), other_config).unwrap();
     let output = cluster.expect_rejection(&["node", "--config", "b/node-1.toml"]);
     assert!(output.contains("belongs to cluster"), "{output}");
-    assert_eq!(read(), before);
+    assert_eq!(read(), content_before);
 }
 
 /// Afterwards the node could neither start nor be readmitted.
@@ -476,13 +489,16 @@ fn assert_rejoin_keeps_directory(
     operator: &str,
     reason: &str,
 ) {
-    let node = ["node", "--config", config];
-    cluster.expect_success(&[&node[..], &["--format"]].concat());
+    let node_args = ["node", "--config", config];
+    cluster.expect_success(&[&node_args[..], &["--format"]].concat());
     let data_dir = cluster.file(config).with_file_name("data-1");
-    let before = fs::read(data_dir.join("identity")).unwrap();
-    let output = cluster.expect_rejection(&[&node[..], &["--rejoin", operator]].concat());
+    let identity_before = fs::read(data_dir.join("identity")).unwrap();
+    let output = cluster.expect_rejection(&[&node_args[..], &["--rejoin", operator]].concat());
     assert!(output.contains(reason), "{output}");
-    assert_eq!(fs::read(data_dir.join("identity")).unwrap(), before);
+    assert_eq!(
+        fs::read(data_dir.join("identity")).unwrap(),
+        identity_before
+    );
     assert!(!data_dir.with_file_name("data-1.damaged-1").exists());
 }
 
@@ -492,15 +508,15 @@ fn no_error_advises_a_group_with_fixed_members_to_readmit_a_node() {
     let file = cluster.file("1.toml");
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace("\"raft\"", "\"twophase\"")).unwrap();
-    let node = ["node", "--config", "1.toml"];
-    let format_args = [&node[..], &["--format"]].concat();
-    let check_args = [&node[..], &["--check"]].concat();
+    let node_args = ["node", "--config", "1.toml"];
+    let format_args = [&node_args[..], &["--format"]].concat();
+    let check_args = [&node_args[..], &["--check"]].concat();
     cluster.expect_success(&format_args);
     let identity = cluster.file("data-1/identity");
     let mut bytes = fs::read(&identity).unwrap();
     bytes.iter_mut().for_each(|byte| *byte ^= 1);
     fs::write(&identity, bytes).unwrap();
-    for command in [&node[..], &check_args, &format_args] {
+    for command in [&node_args[..], &check_args, &format_args] {
         let output = cluster.expect_rejection(command);
         assert!(output.contains("is damaged at byte"), "{output}");
         assert!(!output.contains("rejoin"), "{output}");
@@ -523,14 +539,14 @@ fn a_damaged_founding_file_is_replaced_by_that_of_another_initial_member() {
     let address_list: Vec<_> = free_addresses(3).iter().map(ToString::to_string).collect();
     let bootstrap_args = ["found", "new", "--algorithm", "twophase", "--at"];
     cluster.expect_success(&[&bootstrap_args[..], &[&address_list.join(",")]].concat());
-    let bootstrap_file = |node| cluster.file(&format!("new/data-{node}/founding"));
+    let bootstrap_file = |node_args| cluster.file(&format!("new/data-{node_args}/founding"));
     let damaged_file = bootstrap_file(2);
     let mut bytes = fs::read(&damaged_file).unwrap();
     bytes[20] ^= 1;
     fs::write(&damaged_file, bytes).unwrap();
-    let node = ["node", "--config", "new/node-2.toml"];
-    let check = [&node[..], &["--check"]].concat();
-    for command in [&node[..], &check] {
+    let node_args = ["node", "--config", "new/node-2.toml"];
+    let check_args = [&node_args[..], &["--check"]].concat();
+    for command in [&node_args[..], &check_args] {
         let output = cluster.expect_rejection(command);
         assert!(output.contains("founders have the same file"), "{output}");
         assert!(
@@ -540,25 +556,25 @@ fn a_damaged_founding_file_is_replaced_by_that_of_another_initial_member() {
         assert!(!output.contains("rejoin"), "{output}");
     }
     fs::copy(bootstrap_file(1), damaged_file).unwrap();
-    cluster.expect_success(&check);
+    cluster.expect_success(&check_args);
 }
 
 /// This happens after a `--rejoin` to which the group did not respond.
 #[test]
 fn start_on_another_disk_names_the_original_directory() {
     let cluster = ClusterFiles::new();
-    let node = ["node", "--config", "1.toml"];
-    let format = [&node[..], &["--format"]].concat();
-    cluster.expect_success(&format);
+    let node_args = ["node", "--config", "1.toml"];
+    let format_args = [&node_args[..], &["--format"]].concat();
+    cluster.expect_success(&format_args);
     fs::rename(cluster.file("data-1"), cluster.file("data-1.damaged-1")).unwrap();
     let file = cluster.file("1.toml");
     let text = fs::read_to_string(&file).unwrap();
     let (_, without_first_line) = text.split_once('\n').unwrap();
     fs::write(&file, without_first_line).unwrap();
-    cluster.expect_success(&format);
+    cluster.expect_success(&format_args);
     fs::write(&file, text).unwrap();
     for extra_args in [&[][..], &["--check"]] {
-        let output = cluster.expect_rejection(&[&node[..], extra_args].concat());
+        let output = cluster.expect_rejection(&[&node_args[..], extra_args].concat());
         assert!(output.contains("founded its group with disk"), "{output}");
         assert!(output.contains("restore data-1.damaged-1,"), "{output}");
     }
@@ -573,14 +589,14 @@ fn shards_with_a_coordinator_elsewhere_are_rejected() {
     let file = cluster.file("1.toml");
     let text = fs::read_to_string(&file).unwrap();
     let text = text.replace("\"raft\"", "\"twophase\"\nshards = 4");
-    let node = ["node", "--config", "1.toml"];
+    let node_args = ["node", "--config", "1.toml"];
     fs::write(&file, &text).unwrap();
-    cluster.expect_success(&[&node[..], &["--format"]].concat());
+    cluster.expect_success(&[&node_args[..], &["--format"]].concat());
     let text = fs::read_to_string(&file).unwrap();
     for coordinator in ["apart", "replicated"] {
         fs::write(&file, format!("coordinator = \"{coordinator}\"\n{text}")).unwrap();
         for extra_args in [&[][..], &["--check"]] {
-            let output = cluster.expect_rejection(&[&node[..], extra_args].concat());
+            let output = cluster.expect_rejection(&[&node_args[..], extra_args].concat());
             assert_eq!(output.lines().count(), 1, "{output}");
             assert!(output.contains("cannot be used with shards"), "{output}");
         }

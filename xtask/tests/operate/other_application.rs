@@ -16,7 +16,7 @@ async fn server_rejects_the_cluster_and_backup_of_another_application() {
         let arguments: Vec<_> = line.split(' ').collect();
         tokio::task::block_in_place(|| directory.expect_exit(status, &arguments))
     };
-    let start_and_count = async |name, expected| {
+    let start_and_count = async |name, expected_count| {
         let cluster = ClusterDir::open(&directory.0.join(name), &addresses).unwrap();
         let mut nodes = Vec::new();
         for id in [1, 2].map(NodeId) {
@@ -29,7 +29,7 @@ async fn server_rejects_the_cluster_and_backup_of_another_application() {
         }
         let client = cluster.client().unwrap();
         let mut session = client.session(Duration::from_secs(60)).await.unwrap();
-        assert_eq!(session.call("count").await.unwrap(), expected);
+        assert_eq!(session.call("count").await.unwrap(), expected_count);
         nodes
     };
     let assert_rejected = |line| {
@@ -62,16 +62,16 @@ async fn server_rejects_the_cluster_and_backup_of_another_application() {
 #[test]
 fn a_node_that_joins_elsewhere_is_issued_a_certificate_once() {
     let directory = TestDir::new("add-node");
-    let add_node = ["certs", "cluster", "--add-node", "4"];
-    directory.expect_exit(2, &add_node);
+    let add_node_args = ["certs", "cluster", "--add-node", "4"];
+    directory.expect_exit(2, &add_node_args);
     directory.expect_exit(0, &["certs", "cluster"]);
-    directory.expect_exit(0, &add_node);
+    directory.expect_exit(0, &add_node_args);
     let cluster = ClusterDir::open(&directory.0.join("cluster"), &[]).unwrap();
     let name = |node| cluster.identity(Role::Node(NodeId(node))).unwrap().name();
     assert_eq!(
         (name(4).cluster, name(4).role),
         (name(1).cluster, Role::Node(NodeId(4)))
     );
-    let output = directory.expect_exit(2, &add_node);
+    let output = directory.expect_exit(2, &add_node_args);
     assert!(output.contains("node-4.pem already exists"), "{output}");
 }

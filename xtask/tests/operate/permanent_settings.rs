@@ -6,8 +6,8 @@ use std::{fs, path::Path};
 const NODE_ARGS: [&str; 3] = ["node", "--config", "old/node-1.toml"];
 
 /// Replaces the first `from` with `to` in each node's file.
-fn replace_in_configs(dir: &Path, nodes: u16, from: &str, to: &str) {
-    for node in 1..=nodes {
+fn replace_in_configs(dir: &Path, node_count: u16, from: &str, to: &str) {
+    for node in 1..=node_count {
         let file = dir.join(format!("node-{node}.toml"));
         let text = fs::read_to_string(&file).unwrap();
         assert!(text.contains(from), "{text}");
@@ -21,10 +21,10 @@ fn replace_in_configs(dir: &Path, nodes: u16, from: &str, to: &str) {
 fn raised_group_count_is_rejected_and_reverting_keeps_the_keys() {
     let directory = TestDir::new("raised");
     let mut cluster = Cluster::bootstrap_groups(&directory, 2);
-    let config = ["--config", "old/node-1.toml"];
+    let config_args = ["--config", "old/node-1.toml"];
     let keys = ["greeting", "farewell", "question"];
     for key in keys {
-        directory.expect_exit(0, &[&["kv", key, "hello"], &config[..]].concat());
+        directory.expect_exit(0, &[&["kv", key, "hello"], &config_args[..]].concat());
     }
     cluster.kill_all();
     replace_in_configs(&cluster.dir, 3, "groups = 2", "groups = 3");
@@ -35,7 +35,7 @@ fn raised_group_count_is_rejected_and_reverting_keeps_the_keys() {
         cluster.start_node(node, Path::new(crate::program()));
     }
     for key in keys {
-        let stdout = directory.expect_exit(0, &[&["kv", key], &config[..]].concat());
+        let stdout = directory.expect_exit(0, &[&["kv", key], &config_args[..]].concat());
         assert_eq!(stdout, "hello\n", "{key}");
     }
 }
@@ -67,30 +67,30 @@ async fn assert_check_and_start_reject(
     })
     .await;
     cluster.stop_node(1);
-    let check = [&NODE_ARGS[..], &["--check"]].concat();
-    directory.expect_exit(0, &check);
+    let check_args = [&NODE_ARGS[..], &["--check"]].concat();
+    directory.expect_exit(0, &check_args);
     for (from, to, reason) in changes {
         replace_in_configs(&cluster.dir, 1, from, to);
-        for command in [&check[..], &NODE_ARGS] {
+        for command in [&check_args[..], &NODE_ARGS] {
             let output = directory.expect_exit(2, command);
             assert_eq!(output.lines().count(), 1, "{output}");
             assert!(output.contains(reason), "{to}: {output}");
         }
         replace_in_configs(&cluster.dir, 1, to, from);
     }
-    directory.expect_exit(0, &check);
+    directory.expect_exit(0, &check_args);
 }
 
 #[tokio::test]
 async fn a_check_and_a_start_reject_the_same_changes_of_a_node_with_groups() {
-    let algorithm = ("\"raft\"", "\"multipaxos\"", "belongs to a node of raft");
+    let other_algorithm = ("\"raft\"", "\"multipaxos\"", "belongs to a node of raft");
     let fewer_groups = ("groups = 3", "groups = 2", "created with groups = 3");
     let one_group = ("groups = 3", "groups = 1", "created with groups = 3");
     let too_many_groups = ("groups = 3", "groups = 4294967295", "65535 at most");
     assert_check_and_start_reject(
         "raft",
         "groups = 3",
-        &[algorithm, fewer_groups, one_group, too_many_groups],
+        &[other_algorithm, fewer_groups, one_group, too_many_groups],
     )
     .await;
 }

@@ -19,8 +19,8 @@ fn run_until_success(directory: &TestDir, config_node: u16, args: &[&str]) -> St
     }
 }
 
-fn bootstrap(directory: &TestDir, nodes: usize, flags: &[&str]) -> Cluster {
-    let addresses = free_addresses(nodes);
+fn bootstrap(directory: &TestDir, node_count: usize, flags: &[&str]) -> Cluster {
+    let addresses = free_addresses(node_count);
     directory.expect_exit(
         0,
         &[

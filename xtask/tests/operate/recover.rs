@@ -23,14 +23,14 @@ async fn recovers_without_a_majority(algorithm: &str) {
     // From here on node 3 receives nothing.
     old_cluster.stop_node(3);
     load.wait_for_writes(100).await;
-    let written = load.finish().await;
+    let write_count = load.finish().await;
     // Two of three nodes run, so every acknowledged write is on both disks.
     old_cluster.kill_all();
     fs::remove_dir_all(directory.0.join("old/data-2")).unwrap();
 
-    let survivors = ["recover", "old/data-3", "old/data-1"];
-    let before = fs::read(directory.0.join("old/data-1/identity")).unwrap();
-    let output = directory.expect_exit(0, &survivors);
+    let survivor_args = ["recover", "old/data-3", "old/data-1"];
+    let identity_before = fs::read(directory.0.join("old/data-1/identity")).unwrap();
+    let output = directory.expect_exit(0, &survivor_args);
     assert!(output.contains("best: old/data-1\n"), "{output}");
     assert!(output.contains("LOST: every entry after"), "{output}");
     // These two still form a majority.
@@ -38,7 +38,7 @@ async fn recovers_without_a_majority(algorithm: &str) {
     let (new_addresses, address_list) = (free_addresses(3), String::new());
     let address_list = address_list + &join_addresses(&new_addresses);
     let recover_args = ["--into", "new", "--at", &address_list];
-    let args = [&survivors[..], &recover_args].concat();
+    let args = [&survivor_args[..], &recover_args].concat();
     let output = directory.expect_exit(2, &args);
     assert!(
         output.contains("--accept-loss") && !directory.0.join("new").exists(),
@@ -53,13 +53,13 @@ async fn recovers_without_a_majority(algorithm: &str) {
     );
     assert_eq!(
         fs::read(directory.0.join("old/data-1/identity")).unwrap(),
-        before
+        identity_before
     );
 
     let new_cluster = Cluster::start(directory.0.join("new"), new_addresses);
     assert_eq!(
-        verify_keys(&new_cluster.client("client"), written).await,
-        written
+        verify_keys(&new_cluster.client("client"), write_count).await,
+        write_count
     );
     let load = Load::start(new_cluster.client("client"));
     load.wait_for_writes(20).await;
@@ -97,7 +97,7 @@ async fn two_disks_are_destroyed_under_load(algorithm: &str) {
         fs::remove_dir_all(directory.0.join(format!("old/data-{node}"))).unwrap();
     }
     old_cluster.kill_node(3);
-    let acknowledged = loads.map(Load::abandon);
+    let acknowledged_counts = loads.map(Load::abandon);
 
     let read_survivor_files = || {
         let entries = fs::read_dir(directory.0.join("old/data-3")).unwrap();
@@ -106,10 +106,10 @@ async fn two_disks_are_destroyed_under_load(algorithm: &str) {
         let bytes = files.iter().map(|file| fs::read(file).unwrap_or_default());
         bytes.collect::<Vec<_>>()
     };
-    let before = read_survivor_files();
+    let files_before = read_survivor_files();
     let output = directory.expect_exit(0, &["recover", "old/data-3"]);
     assert!(
-        read_survivor_files() == before,
+        read_survivor_files() == files_before,
         "reading has changed the survivor"
     );
     let new_addresses = free_addresses(3);
@@ -140,18 +140,19 @@ async fn two_disks_are_destroyed_under_load(algorithm: &str) {
         recovered_counts.push(verify_keys_with_prefix(&client, prefix, 1).await);
     }
     let total = |counts: &[u64]| counts.iter().sum::<u64>();
-    let (recovered_keys, acknowledged) = (total(&recovered_counts), total(&acknowledged));
+    let (recovered_keys, acknowledged_count) =
+        (total(&recovered_counts), total(&acknowledged_counts));
     assert!(
-        recovered_keys <= last_recovered_index && recovered_keys < acknowledged,
-        "{recovered_keys} of {acknowledged}: {output}"
+        recovered_keys <= last_recovered_index && recovered_keys < acknowledged_count,
+        "{recovered_keys} of {acknowledged_count}: {output}"
     );
     let load = Load::start(new_cluster.client("client"));
     load.wait_for_writes(20).await;
     load.finish().await;
     println!(
-        "{algorithm}: served again {time_to_serve:.1?} after the loss, by 2 commands and 3 starts; of {acknowledged} \
+        "{algorithm}: served again {time_to_serve:.1?} after the loss, by 2 commands and 3 starts; of {acknowledged_count} \
          acknowledged writes {recovered_keys} are there, {} lost; said: every entry after {last_recovered_index}",
-        acknowledged - recovered_keys
+        acknowledged_count - recovered_keys
     );
 }
 
@@ -184,8 +185,8 @@ async fn a_node_whose_snapshot_is_damaged_is_not_a_survivor() {
     load.wait_for_writes(20).await;
     // Makes node 1 write a snapshot.
     let args = ["backup", "state.backup", "--config", "old/node-1.toml"];
-    let backup = [&args[..], &["--node", "1"]].concat();
-    tokio::task::block_in_place(|| directory.expect_exit(0, &backup));
+    let backup_args = [&args[..], &["--node", "1"]].concat();
+    tokio::task::block_in_place(|| directory.expect_exit(0, &backup_args));
     load.wait_for_writes(20).await;
     load.finish().await;
     old_cluster.kill_all();
@@ -228,9 +229,9 @@ async fn the_snapshot_of_a_node_with_a_damaged_log_can_be_restored() {
     load.wait_for_writes(20).await;
     // Makes node 1 write a snapshot.
     let args = ["backup", "state.backup", "--config", "old/node-1.toml"];
-    let backup = [&args[..], &["--node", "1"]].concat();
-    let written = load.write_count.load(SeqCst);
-    tokio::task::block_in_place(|| directory.expect_exit(0, &backup));
+    let backup_args = [&args[..], &["--node", "1"]].concat();
+    let write_count = load.write_count.load(SeqCst);
+    tokio::task::block_in_place(|| directory.expect_exit(0, &backup_args));
     load.wait_for_writes(20).await;
     load.finish().await;
     old_cluster.kill_all();
@@ -256,7 +257,7 @@ async fn the_snapshot_of_a_node_with_a_damaged_log_can_be_restored() {
         &["restore", file, "new", "--at", &join_addresses(&addresses)],
     );
     let new_cluster = Cluster::start(directory.0.join("new"), addresses);
-    verify_keys(&new_cluster.client("client"), written).await;
+    verify_keys(&new_cluster.client("client"), write_count).await;
 }
 
 /// Every prefix of the log is a state that the node once had, and is therefore valid.
@@ -266,7 +267,7 @@ async fn a_damaged_log_without_a_snapshot_counts_up_to_the_damage() {
     let mut old_cluster = Cluster::bootstrap(&directory, "raft");
     let load = Load::start(old_cluster.client("client"));
     load.wait_for_writes(50).await;
-    let written = load.finish().await;
+    let write_count = load.finish().await;
     old_cluster.kill_all();
     let data_dir = directory.0.join("old/data-1");
     damage_log(&data_dir, |record_count| record_count / 2);
@@ -287,8 +288,8 @@ async fn a_damaged_log_without_a_snapshot_counts_up_to_the_damage() {
     let new_cluster = Cluster::start(directory.0.join("new"), addresses);
     let recovered_keys = verify_keys(&new_cluster.client("client"), 1).await;
     assert!(
-        recovered_keys < written,
-        "{recovered_keys} of {written}: {output}"
+        recovered_keys < write_count,
+        "{recovered_keys} of {write_count}: {output}"
     );
 }
 
@@ -317,12 +318,12 @@ fn a_check_reports_the_missing_snapshot_that_the_log_starts_from() {
     // After this write, the log has a record of the snapshot.
     write();
     cluster.stop_node(1);
-    let check = ["node", "--check", "--config", "old/node-1.toml"];
-    directory.expect_exit(0, &check);
+    let check_args = ["node", "--check", "--config", "old/node-1.toml"];
+    directory.expect_exit(0, &check_args);
     snapshot_files()
         .iter()
         .for_each(|file| fs::remove_file(file).unwrap());
-    let output = directory.expect_exit(2, &check);
+    let output = directory.expect_exit(2, &check_args);
     assert!(output.contains("holds no snapshot"), "{output}");
 }
 
@@ -342,9 +343,9 @@ fn a_node_with_shards_is_rejected_with_the_remedy() {
     directory.expect_exit(0, &["kv", "key", "value", "--config", "old/node-1.toml"]);
     old_cluster.kill_all();
     let address_list = join_addresses(&free_addresses(1));
-    let survivors = ["recover", "old/data-1", "old/data-2"];
+    let survivor_args = ["recover", "old/data-1", "old/data-2"];
     let recover_args = ["--into", "new", "--at", &address_list, "--accept-loss"];
-    let error = directory.expect_exit(2, &[&survivors[..], &recover_args].concat());
+    let error = directory.expect_exit(2, &[&survivor_args[..], &recover_args].concat());
     assert!(
         error.contains("with shards") && error.contains("restore a backup"),
         "{error}"
@@ -372,8 +373,8 @@ fn paxos_keeps_every_write_that_a_phase_1_quorum_holds() {
     let output =
         directory.expect_exit(2, &[&["recover", "old/data-2"][..], &recover_args].concat());
     assert!(output.contains("--accept-loss"), "{output}");
-    let survivors = ["recover", "old/data-2", "old/data-3"];
-    let output = directory.expect_exit(0, &[&survivors[..], &recover_args].concat());
+    let survivor_args = ["recover", "old/data-2", "old/data-3"];
+    let output = directory.expect_exit(0, &[&survivor_args[..], &recover_args].concat());
     assert!(output.contains("no acknowledged write is lost"), "{output}");
 
     let _new_cluster = Cluster::start(directory.0.join("new"), addresses);

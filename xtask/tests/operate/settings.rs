@@ -52,8 +52,8 @@ async fn change_settings_under_load(algorithm: &str, option: &str, divisor: u64)
     cluster.send_sighup();
     wait_for_all_nodes(&cluster, "has the default again", has_timeout_ms(150)).await;
     load.wait_for_writes(100).await;
-    let written = load.finish().await;
-    println!("{algorithm}: {written} writes, none failed");
+    let write_count = load.finish().await;
+    println!("{algorithm}: {write_count} writes, none failed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -98,8 +98,8 @@ async fn immutable_settings_are_named_at_sighup() {
     cluster.configure(&[("groups", "2"), ("disk", "\"07\""), ("calls_open", "100")]);
     let file = cluster.config_path(1);
     let text = fs::read_to_string(&file).unwrap();
-    let peer = format!("\n[[peer]]\nnode = 2\naddress = \"{added_address}\"\n");
-    fs::write(&file, text + &peer).unwrap();
+    let peer_section = format!("\n[[peer]]\nnode = 2\naddress = \"{added_address}\"\n");
+    fs::write(&file, text + &peer_section).unwrap();
     cluster.send_sighup();
     // This message is logged last.
     let log = cluster.wait_for_log(1, "calls_open = 100 is in force");
@@ -113,9 +113,9 @@ async fn immutable_settings_are_named_at_sighup() {
 /// has changed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn config_from_before_a_rejoin_is_reported_with_its_missing_lines() {
-    for groups in [1, 2] {
-        let directory = TestDir::new(&format!("older-file-{groups}"));
-        let mut cluster = Cluster::bootstrap_groups(&directory, groups);
+    for group_count in [1, 2] {
+        let directory = TestDir::new(&format!("older-file-{group_count}"));
+        let mut cluster = Cluster::bootstrap_groups(&directory, group_count);
         let file = cluster.config_path(3);
         let old_config = fs::read_to_string(&file).unwrap();
         cluster.kill_node(3);
@@ -151,16 +151,16 @@ async fn config_from_before_a_rejoin_is_reported_with_its_missing_lines() {
         assert!(!log.contains("restart it"), "{log}");
 
         cluster.stop_node(3);
-        let node = ["node", "--config", "old/node-3.toml"];
-        let check = [&node[..], &["--check"]].concat();
-        let without_joins = new_config
+        let node_args = ["node", "--config", "old/node-3.toml"];
+        let check_args = [&node_args[..], &["--check"]].concat();
+        let config_without_joins = new_config
             .lines()
             .filter(|line| !line.starts_with("joins = "));
-        let without_joins = without_joins.collect::<Vec<_>>().join("\n");
+        let config_without_joins = config_without_joins.collect::<Vec<_>>().join("\n");
         let mut suggested_lines = Vec::new();
-        for text in [&without_joins, &old_config] {
+        for text in [&config_without_joins, &old_config] {
             fs::write(&file, text).unwrap();
-            for command in [&node[..], &check] {
+            for command in [&node_args[..], &check_args] {
                 let output = directory.expect_exit(2, command);
                 assert_eq!(output.lines().count(), 1, "{output}");
                 assert!(
@@ -179,7 +179,7 @@ async fn config_from_before_a_rejoin_is_reported_with_its_missing_lines() {
                 .map(str::to_owned),
         );
         fs::write(&file, suggested_lines.join("\n")).unwrap();
-        directory.expect_exit(0, &check);
+        directory.expect_exit(0, &check_args);
         cluster.start_node(3, Path::new(crate::program()));
         wait_for_all_nodes(&cluster, "is up", |node_status| {
             node_status["node"].is_u64()

@@ -92,15 +92,15 @@ async fn an_operator_writes_and_reads_a_key() {
         !status["leader"].is_null()
     })
     .await;
-    let kv = |status, args: &[&str]| {
+    let run_kv = |status, args: &[&str]| {
         directory.expect_exit(
             status,
             &[&["kv", "--config", "old/node-1.toml"], args].concat(),
         )
     };
-    assert!(kv(1, &["colour"]).contains("`colour` has no value"));
-    assert!(kv(0, &["colour", "blue"]).contains("written as transaction "));
-    assert!(kv(0, &["colour"]).contains("blue"));
+    assert!(run_kv(1, &["colour"]).contains("`colour` has no value"));
+    assert!(run_kv(0, &["colour", "blue"]).contains("written as transaction "));
+    assert!(run_kv(0, &["colour"]).contains("blue"));
 }
 
 pub(crate) async fn read(client: &Client, keys: Vec<Bytes>) -> Vec<Item> {
@@ -127,25 +127,28 @@ async fn backup_under_load_is_consistent_and_restores_to_another_shard_count() {
     for operation in [Operation::Transact { steps }, payment()] {
         session.call(kv::encode(&operation)).await.unwrap();
     }
-    let payments = tokio::spawn(async move {
+    let payment_task = tokio::spawn(async move {
         loop {
             session.call(kv::encode(&payment())).await.unwrap();
         }
     });
     // Limit the backup's rate, so that payments commit between its pages.
-    let config = ["--config", "old/node-1.toml"];
+    let config_args = ["--config", "old/node-1.toml"];
     let output = run(
         0,
         &[
             &["backup", "shards.backup", "--per-second", "400KiB"],
-            &config[..],
+            &config_args[..],
         ]
         .concat(),
     );
     assert!(output.contains("206 keys of the 4 shards"), "{output}");
-    assert!(!payments.is_finished(), "a payment has failed");
-    payments.abort();
-    let output = run(2, &[&["restore", "shards.backup"], &config[..]].concat());
+    assert!(!payment_task.is_finished(), "a payment has failed");
+    payment_task.abort();
+    let output = run(
+        2,
+        &[&["restore", "shards.backup"], &config_args[..]].concat(),
+    );
     assert!(output.contains("has keys already"), "{output}");
     old_cluster.kill_all();
 
@@ -187,9 +190,9 @@ async fn backup_under_load_is_consistent_and_restores_to_another_shard_count() {
             .map(|item| item.value)
             .eq(filler_keys.iter().map(|key| Some(value(key))))
     );
-    let deleted = &read(&client, vec!["gone".into()]).await[0];
+    let deleted_item = &read(&client, vec!["gone".into()]).await[0];
     assert!(
-        deleted.version.is_some() && deleted.value.is_none(),
-        "{deleted:?}"
+        deleted_item.version.is_some() && deleted_item.value.is_none(),
+        "{deleted_item:?}"
     );
 }

@@ -42,12 +42,12 @@ fn a_hangup_during_the_start_reloads_the_node_afterwards() {
 fn sigterm_ends_a_starting_command_that_is_the_first_process_of_a_container() {
     use rustix::process::{Pid, kill_process};
 
-    let container = |program| {
+    let in_container = |program| {
         let mut unshare = Command::new("unshare");
         unshare.args(["--user", "--pid", "--fork", "--kill-child", program]);
         unshare
     };
-    if !container("true")
+    if !in_container("true")
         .status()
         .is_ok_and(|exit_status| exit_status.success())
     {
@@ -59,7 +59,7 @@ fn sigterm_ends_a_starting_command_that_is_the_first_process_of_a_container() {
     for command in ["node", "inspect"] {
         let file = directory.0.join(command);
         make_pipe(&file);
-        let mut container_command = container(crate::program());
+        let mut container_command = in_container(crate::program());
         let mut unshare = container_command
             .args([command, "--config"])
             .arg(&file)

@@ -191,32 +191,33 @@ async fn an_operator_lists_and_settles_transactions_in_doubt() {
     let in_doubt = json!([{ "transaction": transaction, "ended_by": [1, 3] }]);
     assert_eq!(json, json!({ "1": [], "2": in_doubt, "3": [] }));
 
-    let [commit, abort] = ["commit", "abort"].map(|outcome| format!("{transaction}={outcome}"));
+    let [commit_arg, abort_arg] =
+        ["commit", "abort"].map(|outcome| format!("{transaction}={outcome}"));
     let settle = |outcome: &str, node| run(&["--settle", outcome, "--node", node]);
-    let message = expect_exit(2, settle(&commit, "3"));
+    let message = expect_exit(2, settle(&commit_arg, "3"));
     assert!(message.contains("node 3 is not in doubt"), "{message}");
-    let message = expect_exit(2, settle(&commit, "2"));
+    let message = expect_exit(2, settle(&commit_arg, "2"));
     assert!(
         message.contains("node 1 has not decided it yet"),
         "{message}"
     );
-    let coordinator_lost_args = ["--settle", &commit, "--node", "2", "--coordinator-lost"];
+    let coordinator_lost_args = ["--settle", &commit_arg, "--node", "2", "--coordinator-lost"];
     let message = expect_exit(0, run(&coordinator_lost_args));
     assert!(message.starts_with("node 2 commits "), "{message}");
     wait_until_listed("no transaction is in doubt");
     slow_voter.release_votes();
-    let committed = commit_task.await.unwrap().unwrap();
-    assert_eq!(committed.to_string(), transaction);
+    let committed_transaction = commit_task.await.unwrap().unwrap();
+    assert_eq!(committed_transaction.to_string(), transaction);
 
     // Simulate a failover to a database server that lacks the commit.
     wait_until_listed("no transaction is in doubt");
-    slow_voter.state().unsettled.push(committed);
+    slow_voter.state().unsettled.push(committed_transaction);
     let (row, status) = wait_until_listed("an operator");
     assert!(row.trim_start().starts_with('3'), "{row}");
     assert_eq!(status, Some(1));
-    let message = expect_exit(2, settle(&abort, "3"));
+    let message = expect_exit(2, settle(&abort_arg, "3"));
     assert!(message.contains("node 1 has committed"), "{message}");
-    expect_exit(0, settle(&commit, "3"));
+    expect_exit(0, settle(&commit_arg, "3"));
     let (_, status) = wait_until_listed("no transaction is in doubt");
     assert_eq!(status, Some(0));
 }

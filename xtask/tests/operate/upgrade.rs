@@ -42,12 +42,12 @@ const RELEASE_0_1_2: &str = "dc93a47b";
 fn released_binary() -> Option<&'static Path> {
     static RELEASED_PROGRAM: OnceLock<Option<PathBuf>> = OnceLock::new();
     let program = RELEASED_PROGRAM.get_or_init(|| {
-        let configured = env::var_os("RELEASED_XTASK")?;
-        Some(match configured.to_str() {
+        let configured_value = env::var_os("RELEASED_XTASK")?;
+        Some(match configured_value.to_str() {
             Some("build" | "build-0.1.2") => build_release(RELEASE_0_1_2),
             Some("build-0.1.1") => build_release(RELEASE_0_1_1),
             Some("build-0.1.0") => build_release(RELEASE_0_1_0),
-            _ => configured.into(),
+            _ => configured_value.into(),
         })
     });
     if program.is_none() {
@@ -163,17 +163,17 @@ async fn wait_for_catch_up(cluster: &Cluster, node: u16) {
 
 async fn wait_for_catch_up_in(cluster: &Cluster, node: u16, group: GroupId) {
     let operator = cluster.client("operator").group(group);
-    let applied = async |node: u16| {
+    let applied_index_of = async |node: u16| {
         let text = operator.inspect(NodeId(node), Duration::from_secs(2)).await;
         let status: serde_json::Value = serde_json::from_str(&text.ok()?).unwrap();
         status["log"]["applied"].as_u64()
     };
     let deadline = Instant::now() + TIMEOUT;
-    let mut target = None;
+    let mut target_index = None;
     loop {
-        let peer_applied = applied(node % 3 + 1).await;
-        target = target.or(peer_applied);
-        if target.is_some() && applied(node).await >= target {
+        let peer_applied = applied_index_of(node % 3 + 1).await;
+        target_index = target_index.or(peer_applied);
+        if target_index.is_some() && applied_index_of(node).await >= target_index {
             return;
         }
         assert!(Instant::now() < deadline, "node {node} never catches up");
@@ -200,17 +200,17 @@ async fn upgrade_under_load(algorithm: &str) {
     load.wait_for_writes(200).await;
     upgrade_node(&mut cluster, 1, &load).await;
     // Only the upgraded node can take a backup, whichever node leads.
-    let backup = ["backup", "first.backup", "--config", "old/node-1.toml"];
-    tokio::task::block_in_place(|| directory.expect_exit(0, &backup));
+    let backup_args = ["backup", "first.backup", "--config", "old/node-1.toml"];
+    tokio::task::block_in_place(|| directory.expect_exit(0, &backup_args));
     for node in 2..=3 {
         upgrade_node(&mut cluster, node, &load).await;
     }
-    let written = load.finish().await;
+    let write_count = load.finish().await;
     assert_eq!(
-        verify_keys(&cluster.client("client"), written).await,
-        written
+        verify_keys(&cluster.client("client"), write_count).await,
+        write_count
     );
-    println!("{algorithm}: {written} writes while every node was replaced, none failed");
+    println!("{algorithm}: {write_count} writes while every node was replaced, none failed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -244,10 +244,10 @@ async fn nodes_of_paxos_are_upgraded_one_at_a_time_and_no_request_fails() {
         wait_for_all_nodes(&cluster, "connects to both others", is_connected).await;
         load.wait_for_writes(100).await;
     }
-    let written = load.finish().await;
+    let write_count = load.finish().await;
     assert_eq!(
-        verify_keys(&cluster.client("client"), written).await,
-        written
+        verify_keys(&cluster.client("client"), write_count).await,
+        write_count
     );
 }
 
@@ -255,13 +255,13 @@ async fn nodes_of_paxos_are_upgraded_one_at_a_time_and_no_request_fails() {
 #[derive(Default)]
 struct HistoryRecorder {
     history: Mutex<History>,
-    completed: [AtomicU64; 3],
+    completed_counts: [AtomicU64; 3],
 }
 
 impl HistoryRecorder {
     /// Writes a key of its own repeatedly, and in between writes and reads those of all clients.
-    async fn run_client(self: Arc<Self>, client: net_quic::Client, id: u16, start: Instant) {
-        let now = || Time::ZERO + start.elapsed();
+    async fn run_client(self: Arc<Self>, client: net_quic::Client, id: u16, started_at: Instant) {
+        let now = || Time::ZERO + started_at.elapsed();
         for sequence in 1..u64::MAX {
             let owner = if sequence % 8 < 6 {
                 u64::from(id)
@@ -286,7 +286,7 @@ impl HistoryRecorder {
                 Ok(Answer::Done(result)) => {
                     let outcome = kv::Outcome::decode(result).unwrap();
                     self.history.lock().unwrap().answer(pending, now(), outcome);
-                    self.completed[usize::from(id) - 1].fetch_add(1, SeqCst);
+                    self.completed_counts[usize::from(id) - 1].fetch_add(1, SeqCst);
                 }
                 Ok(Answer::Refused(_)) => self.history.lock().unwrap().refuse(pending),
                 Ok(Answer::Unknown) | Err(_) => {}
@@ -296,9 +296,9 @@ impl HistoryRecorder {
 
     async fn wait_for_progress(&self) {
         let deadline = Instant::now() + TIMEOUT;
-        for completed in &self.completed {
-            let target = completed.load(SeqCst) + 30;
-            while completed.load(SeqCst) < target {
+        for completed_count in &self.completed_counts {
+            let target_count = completed_count.load(SeqCst) + 30;
+            while completed_count.load(SeqCst) < target_count {
                 assert!(Instant::now() < deadline, "a client makes no progress");
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
@@ -314,10 +314,10 @@ async fn sticky_paxos_takes_effect_with_the_last_upgraded_node_and_stays_lineari
     };
     let directory = TestDir::new("upgrade-sticky");
     let mut cluster = bootstrap(&directory, old_binary, "paxos");
-    let (recorder, start) = (Arc::new(HistoryRecorder::default()), Instant::now());
+    let (recorder, started_at) = (Arc::new(HistoryRecorder::default()), Instant::now());
     let clients = [1, 2, 3].map(|node| {
         let client = cluster.client("client").near(NodeId(node));
-        tokio::spawn(Arc::clone(&recorder).run_client(client, node, start))
+        tokio::spawn(Arc::clone(&recorder).run_client(client, node, started_at))
     });
     let has_round_0 = |node: u16| {
         let data_dir = directory.0.join(format!("old/data-{node}"));
@@ -408,13 +408,16 @@ async fn upgrade_groups_under_load(algorithm: &str) {
         await_writes(20).await;
     }
     // All loads end first: otherwise the later groups grow while the earlier ones are read.
-    let mut counts = Vec::new();
+    let mut write_counts = Vec::new();
     for load in loads {
-        counts.push(load.finish().await);
+        write_counts.push(load.finish().await);
     }
-    let total: u64 = counts.iter().sum();
-    for (group, written) in busy_groups().zip(counts) {
-        assert_eq!(verify_keys(&client.group(group), written).await, written);
+    let total_writes: u64 = write_counts.iter().sum();
+    for (group, write_count) in busy_groups().zip(write_counts) {
+        assert_eq!(
+            verify_keys(&client.group(group), write_count).await,
+            write_count
+        );
     }
     for group in groups() {
         let load = Load::with_key_prefix(client.group(group), "after");
@@ -422,7 +425,7 @@ async fn upgrade_groups_under_load(algorithm: &str) {
         load.finish().await;
     }
     println!(
-        "{algorithm}, {GROUPS} groups: {total} writes while every node was replaced, none failed"
+        "{algorithm}, {GROUPS} groups: {total_writes} writes while every node was replaced, none failed"
     );
 }
 
@@ -456,14 +459,14 @@ async fn nodes_with_shards_are_upgraded_one_at_a_time_and_no_request_fails() {
         .await;
         load.wait_for_writes(10).await;
     }
-    let written = load.finish().await;
+    let write_count = load.finish().await;
     let items = read(&cluster.client("client"), ACCOUNTS.map(Bytes::from).into()).await;
     let balances: Vec<_> = items.into_iter().map(|item| item.value).collect();
     assert_eq!(
         balances,
-        vec![Some(Bytes::from(written.to_string())); ACCOUNTS.len()]
+        vec![Some(Bytes::from(write_count.to_string())); ACCOUNTS.len()]
     );
-    println!("shards: {written} transactions while every node was replaced, none failed");
+    println!("shards: {write_count} transactions while every node was replaced, none failed");
 }
 
 /// The earlier release cannot be asked to confirm a disk.
@@ -511,10 +514,10 @@ async fn roll_back_under_load(algorithm: &str) {
         upgrade_node(&mut cluster, node, &load).await;
     }
     upgrade_node(&mut cluster, 3, &load).await;
-    let written = load.finish().await;
+    let write_count = load.finish().await;
     assert_eq!(
-        verify_keys(&cluster.client("client"), written).await,
-        written
+        verify_keys(&cluster.client("client"), write_count).await,
+        write_count
     );
 }
 

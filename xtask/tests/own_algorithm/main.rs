@@ -120,8 +120,8 @@ fn simulator_checks_the_contract() -> Result<(), Failed> {
 }
 
 fn algorithm_runs_on_real_nodes_and_is_reported() -> Result<(), Failed> {
-    let temp = tempfile::tempdir()?;
-    let directory = temp.path().join("report");
+    let temp_dir = tempfile::tempdir()?;
+    let directory = temp_dir.path().join("report");
     let line = format!(
         "cluster --duration 1 --warmup 0.2 --clients 4 --check --seed 7 --json --out {}",
         directory.display()
@@ -141,8 +141,8 @@ fn algorithm_runs_on_real_nodes_and_is_reported() -> Result<(), Failed> {
 
 /// The clients only write, so only the final read can detect the loss.
 fn acknowledged_writes_that_are_lost_fail_the_check() -> Result<(), Failed> {
-    let temp = tempfile::tempdir()?;
-    let directory = temp.path().join("report");
+    let temp_dir = tempfile::tempdir()?;
+    let directory = temp_dir.path().join("report");
     let line = "cluster --algorithm primarybackup --duration 1500ms --warmup 0 --clients 2 --keys 20 \
                 --fault kill:leader@1s+100ms --out";
     let output = Command::new(env::current_exe()?)
@@ -162,8 +162,8 @@ fn acknowledged_writes_that_are_lost_fail_the_check() -> Result<(), Failed> {
 }
 
 fn study_includes_the_algorithm() -> Result<(), Failed> {
-    let temp = tempfile::tempdir()?;
-    let out = temp.path().display();
+    let temp_dir = tempfile::tempdir()?;
+    let out = temp_dir.path().display();
     let text = run_command(&format!(
         "study latency --duration 1 --repeat 1 --timeout 20s --json --out {out}"
     ))?;

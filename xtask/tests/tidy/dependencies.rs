@@ -141,8 +141,11 @@ fn the_server_contains_no_benchmark_simulator_or_attack() {
         let (name, features) = (line.split(' ').next(), line.rsplit(' ').next());
         assert!(!matches!(name, Some("bench" | "plotters")), "{line}");
         let mut features = features.unwrap_or_default().split(',');
-        let forbidden = ["sim", "model", "check", "faults", "hostile"];
-        assert!(!features.any(|name| forbidden.contains(&name)), "{line}");
+        let forbidden_features = ["sim", "model", "check", "faults", "hostile"];
+        assert!(
+            !features.any(|name| forbidden_features.contains(&name)),
+            "{line}"
+        );
     }
     assert!(
         dependencies.contains(" monitor\n"),

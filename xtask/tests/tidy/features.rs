@@ -16,9 +16,9 @@ fn module_source(file: &Path, name: &str) -> String {
         Some("lib" | "mod") | None => directory.to_owned(),
         Some(stem) => directory.join(stem),
     };
-    let flat = fs::read_to_string(directory.join(format!("{name}.rs")));
-    let nested = || fs::read_to_string(directory.join(name).join("mod.rs"));
-    flat.or_else(|_| nested()).expect(name)
+    let flat_source = fs::read_to_string(directory.join(format!("{name}.rs")));
+    let read_nested_source = || fs::read_to_string(directory.join(name).join("mod.rs"));
+    flat_source.or_else(|_| read_nested_source()).expect(name)
 }
 
 /// A public module names its feature in its module documentation. A private module adds methods to

@@ -97,7 +97,7 @@ fn every_page_that_a_file_names_exists() {
 #[test]
 fn every_page_with_rust_samples_is_a_doc_test() {
     let lists = ["net-quic/src/manual.rs", "twophase/src/database/manual.rs"];
-    let included = lists
+    let included_pages = lists
         .map(|list| fs::read_to_string(root().join(list)).expect(list))
         .concat();
     let mut sample_page_count = 0;
@@ -107,7 +107,10 @@ fn every_page_with_rust_samples_is_a_doc_test() {
         if lines.any(|line| line.starts_with("```rust") && !line.contains("ignore")) {
             let name = page.strip_prefix(root()).expect("it is in the repository");
             let name = name.display();
-            assert!(included.contains(&format!("../../{name}\"")), "{name}");
+            assert!(
+                included_pages.contains(&format!("../../{name}\"")),
+                "{name}"
+            );
             sample_page_count += 1;
         }
     }
@@ -150,7 +153,7 @@ fn citation_key(rest: &str) -> Option<&str> {
 
 #[test]
 fn every_paper_that_comments_cite_is_listed() {
-    let list = fs::read_to_string(root().join("docs/papers.md")).expect("it is there");
+    let paper_list = fs::read_to_string(root().join("docs/papers.md")).expect("it is there");
     let mut citation_count = 0;
     for file in all_rust_files() {
         let text = fs::read_to_string(&file).expect("it was found");
@@ -160,7 +163,7 @@ fn every_paper_that_comments_cite_is_listed() {
         for key in comments.flat_map(|line| line.split('[').skip(1).filter_map(citation_key)) {
             let display_path = file.display();
             assert!(
-                list.contains(&format!("| [{key}] |")),
+                paper_list.contains(&format!("| [{key}] |")),
                 "{display_path}: {key}"
             );
             citation_count += 1;

@@ -81,7 +81,7 @@ pub(crate) fn strip_comment(line: &str) -> &str {
 /// Code has no TODO markers: missing features are documented, or have an issue.
 #[test]
 fn no_todo_markers_are_left() {
-    let forbidden = ["todo!(", "unimplemented!(", "dbg!("];
+    let forbidden_macros = ["todo!(", "unimplemented!(", "dbg!("];
     let this_file = Path::new("tidy").join("sources.rs");
     for file in all_rust_files()
         .iter()
@@ -89,7 +89,7 @@ fn no_todo_markers_are_left() {
     {
         let text = fs::read_to_string(file).expect("it was found");
         for (line_index, line) in text.lines().enumerate() {
-            for word in forbidden {
+            for word in forbidden_macros {
                 assert!(
                     !strip_comment(line).contains(word),
                     "{}:{}: {word}…)",

@@ -188,8 +188,8 @@ fn a_cut_delays_a_transaction_by_a_few_messages_and_is_lost_with_its_leader() {
     cluster.run_for(MESSAGE_DELAY * 3);
     cluster.client = ClientId(2);
     let started_at = cluster.world.now();
-    let payment = cluster.call(1, 1, &add_operation(&[(&first, 1), (&second, 1)]));
-    let (responded_at, outcome) = cluster.await_response(payment);
+    let payment_call = cluster.call(1, 1, &add_operation(&[(&first, 1), (&second, 1)]));
+    let (responded_at, outcome) = cluster.await_response(payment_call);
     assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
     assert!(
         responded_at.since(started_at) < MESSAGE_DELAY * 30,
@@ -199,17 +199,17 @@ fn a_cut_delays_a_transaction_by_a_few_messages_and_is_lost_with_its_leader() {
     let (_, Outcome::Cut { cut, shards: 3 }) = cluster.await_response(cut_call) else {
         panic!("no cut of three shards");
     };
-    let page = cluster.call(0, 2, &scan_operation(cut, 2));
+    let page_call = cluster.call(0, 2, &scan_operation(cut, 2));
     assert_eq!(
-        cluster.await_response(page).1,
+        cluster.await_response(page_call).1,
         Outcome::Page { items: Vec::new() }
     );
 
     let (host, _) = cluster.hosts()[&NodeId(2)];
     cluster.world.crash(host, None);
-    let page = cluster.call((host + 1) % 3, 3, &scan_operation(cut, 2));
+    let page_call = cluster.call((host + 1) % 3, 3, &scan_operation(cut, 2));
     assert!(matches!(
-        cluster.await_response(page).1,
+        cluster.await_response(page_call).1,
         Outcome::Refused { .. }
     ));
 }
@@ -239,8 +239,8 @@ fn a_cut_whose_coordinator_is_lost_for_good_does_not_hold_the_other_shards() {
     let other_shard_key = other_shard_key.expect("there are three shards");
     cluster.client = ClientId(2);
     let started_at = cluster.world.now();
-    let payment = cluster.call((host + 1) % 3, 1, &add_operation(&[(&other_shard_key, 1)]));
-    let (responded_at, outcome) = cluster.await_response(payment);
+    let payment_call = cluster.call((host + 1) % 3, 1, &add_operation(&[(&other_shard_key, 1)]));
+    let (responded_at, outcome) = cluster.await_response(payment_call);
     assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
     let (waited, timeout) = (responded_at.since(started_at), Limits::default().timeout);
     assert!(timeout / 4 < waited && waited < timeout, "{waited:?}");
@@ -261,8 +261,8 @@ fn a_large_page_is_not_requested_again_while_possibly_in_flight() {
         let [from, to] = [gateway, host].map(|node_index| NodeId(node_index as u16 + 1));
         cluster.world.distance(from, to, delay);
         let requests_before = cluster.world.sent_of("Ask");
-        let page = cluster.call(gateway, 2, &scan_operation(cut, 1));
-        cluster.await_response(page);
+        let page_call = cluster.call(gateway, 2, &scan_operation(cut, 1));
+        cluster.await_response(page_call);
         cluster.world.sent_of("Ask") - requests_before
     };
     assert_eq!(

@@ -41,18 +41,18 @@ const fn node_id(node_index: usize) -> NodeId {
 fn read_around_a_transfer(options: &ShardOptions) -> Vec<i64> {
     let (mut cluster, [first_leader, second_leader, reader]) = cluster_with_spread_leaders(options);
     let [from, to, _] = one_key_per_shard();
-    let payment = cluster.call(first_leader, 1, &add_operation(&[(&from, 10), (&to, 10)]));
-    cluster.await_response(payment);
+    let payment_call = cluster.call(first_leader, 1, &add_operation(&[(&from, 10), (&to, 10)]));
+    cluster.await_response(payment_call);
     cluster.run_for(MESSAGE_DELAY * 50);
     cluster
         .world
         .distance(node_id(reader), node_id(second_leader), SLOW_LINK_DELAY);
     let keys = vec![from.clone(), to.clone()];
-    let read = cluster.call(reader, 1, &Operation::Read { keys });
+    let read_call = cluster.call(reader, 1, &Operation::Read { keys });
     cluster.run_for(MESSAGE_DELAY * 5);
     let transfer_call = cluster.call(first_leader, 2, &add_operation(&[(&from, -3), (&to, 3)]));
     cluster.await_response(transfer_call);
-    cluster.read_values(read)
+    cluster.read_values(read_call)
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn a_read_completes_while_others_write_without_a_pause() {
     let (mut cluster, [first_leader, second_leader, reader]) =
         cluster_with_spread_leaders(&ShardOptions::default());
     let keys = one_key_per_shard();
-    let read = cluster.call(
+    let read_call = cluster.call(
         reader,
         1,
         &Operation::Read {
@@ -85,7 +85,7 @@ fn a_read_completes_while_others_write_without_a_pause() {
             )
         })
         .collect();
-    while !cluster.responses.contains_key(&read) {
+    while !cluster.responses.contains_key(&read_call) {
         assert!(cluster.world.now() < deadline, "the read starves");
         for (client, node_index, sequence, call) in &mut writers {
             if call.is_none_or(|call| cluster.responses.contains_key(&call)) {
@@ -98,7 +98,7 @@ fn a_read_completes_while_others_write_without_a_pause() {
         }
         cluster.step();
     }
-    assert_eq!(cluster.read_values(read).len(), 3);
+    assert_eq!(cluster.read_values(read_call).len(), 3);
 }
 
 #[test]
@@ -123,8 +123,8 @@ fn a_value_that_no_client_could_read_is_rejected() {
         cluster.await_response(oversized_call).1,
         Outcome::Refused { reason }
     );
-    let read = cluster.call(1, 3, &Operation::Read { keys: vec![key] });
-    let (_, Outcome::Values { items }) = cluster.await_response(read) else {
+    let read_call = cluster.call(1, 3, &Operation::Read { keys: vec![key] });
+    let (_, Outcome::Values { items }) = cluster.await_response(read_call) else {
         panic!("it can be read");
     };
     assert_eq!(
@@ -153,8 +153,8 @@ fn a_read_that_exceeds_the_message_limit_is_rejected() {
     }
     let mut read = |count: usize| {
         let keys = keys[..count].to_vec();
-        let read = cluster.call(1, 20, &Operation::Read { keys });
-        cluster.await_response(read).1
+        let read_call = cluster.call(1, 20, &Operation::Read { keys });
+        cluster.await_response(read_call).1
     };
     assert!(matches!(read(9), Outcome::Values { .. }));
     let reason = refusal::TOO_LONG.into();
@@ -193,8 +193,8 @@ fn a_long_link_delays_a_read_and_does_not_prevent_it() {
     let (mut cluster, [first_leader, second_leader, reader]) =
         cluster_with_spread_leaders(&ShardOptions::default());
     let [from, to, _] = one_key_per_shard();
-    let payment = cluster.call(first_leader, 1, &add_operation(&[(&from, 1), (&to, 2)]));
-    cluster.await_response(payment);
+    let payment_call = cluster.call(first_leader, 1, &add_operation(&[(&from, 1), (&to, 2)]));
+    cluster.await_response(payment_call);
     for node_index in [first_leader, second_leader] {
         cluster
             .world
@@ -204,8 +204,8 @@ fn a_long_link_delays_a_read_and_does_not_prevent_it() {
             .distance(node_id(node_index), node_id(reader), SLOW_LINK_DELAY * 2);
     }
     let keys = vec![from, to];
-    let read = cluster.call(reader, 1, &Operation::Read { keys });
-    assert_eq!(cluster.read_values(read), [1, 2]);
+    let read_call = cluster.call(reader, 1, &Operation::Read { keys });
+    assert_eq!(cluster.read_values(read_call), [1, 2]);
 }
 
 /// The client's machine retransmits before the first response can arrive.
@@ -227,8 +227,8 @@ fn a_write_without_a_session_is_executed_once_over_a_long_link() {
         assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
         cluster.run_for(Duration::from_secs(2));
         let keys = vec![key.clone()];
-        let read = cluster.call(first_leader, 1, &Operation::Read { keys });
-        assert_eq!(cluster.read_values(read), [total]);
+        let read_call = cluster.call(first_leader, 1, &Operation::Read { keys });
+        assert_eq!(cluster.read_values(read_call), [total]);
     }
 }
 
@@ -299,8 +299,8 @@ fn commits_under_write_skew(options: &ShardOptions) -> usize {
     let [key, other_key, _] = one_key_per_shard();
     // A key that was never written has the version that a read returns.
     let keys = vec![key.clone(), other_key.clone()];
-    let read = cluster.call(third_leader, 1, &Operation::Read { keys });
-    let (_, Outcome::Values { items }) = cluster.await_response(read) else {
+    let read_call = cluster.call(third_leader, 1, &Operation::Read { keys });
+    let (_, Outcome::Values { items }) = cluster.await_response(read_call) else {
         panic!("no values");
     };
     let mut third_shard_keys = (0..)
@@ -385,18 +385,18 @@ fn transactions_in_opposite_orders_commit_under_every_lock_policy() {
         options.store.policy = policy;
         let (mut cluster, [first_leader, second_leader, _]) = cluster_with_spread_leaders(&options);
         let [key, other_key, _] = one_key_per_shard();
-        let forward = cluster.call(
+        let forward_call = cluster.call(
             first_leader,
             1,
             &add_operation(&[(&key, 1), (&other_key, 1)]),
         );
         cluster.client = ClientId(2);
-        let backward = cluster.call(
+        let backward_call = cluster.call(
             second_leader,
             1,
             &add_operation(&[(&other_key, 1), (&key, 1)]),
         );
-        for call in [forward, backward] {
+        for call in [forward_call, backward_call] {
             let (_, outcome) = cluster.await_response(call);
             assert!(
                 matches!(outcome, Outcome::Committed { .. }),

@@ -89,9 +89,9 @@ impl Load {
 
     /// Writes each key of these shards once. Calls `check` after each write.
     fn write_all_keys(&mut self, shards: &[u16], mut check: impl FnMut(&Self)) {
-        for number in 0..KEYS_PER_SHARD {
+        for key_number in 0..KEYS_PER_SHARD {
             for shard in shards {
-                let keys = (0..).map(|salt| Bytes::from(format!("{number}/{salt}")));
+                let keys = (0..).map(|salt| Bytes::from(format!("{key_number}/{salt}")));
                 let mut keys = keys.filter(|key| shard_of(key, 3) == NodeId(*shard));
                 let key = keys.next().expect("every shard has keys");
                 let value = Bytes::from(self.sequence.to_le_bytes().repeat(VALUE_BYTES / 8));
@@ -212,9 +212,9 @@ fn a_machine_that_missed_checkpoints_catches_up_and_hosts_all_shards() {
 
     let machine = load.cluster.world.protocol(NodeId(1)).cloned();
     let mut machine = machine.expect("it is up");
-    let evicted = machine.evictions().map(|(_, log)| log.evicted_bytes());
-    let evicted: Vec<_> = evicted.collect();
-    assert!(evicted.len() == 3 && evicted.iter().all(|bytes| *bytes > STATE_BYTES / 3));
+    let evicted_bytes = machine.evictions().map(|(_, log)| log.evicted_bytes());
+    let evicted_bytes: Vec<_> = evicted_bytes.collect();
+    assert!(evicted_bytes.len() == 3 && evicted_bytes.iter().all(|bytes| *bytes > STATE_BYTES / 3));
 
     load.cluster.world.start(2).expect("its disk is intact");
     load.cluster.run_for(Duration::from_secs(5));
@@ -305,23 +305,23 @@ fn commits_do_not_wait_for_a_checkpoint() {
 #[test]
 fn a_host_may_fail_during_a_background_checkpoint() {
     let mut load = Load::with_background_checkpoints();
-    let [journal, ..] = super::cluster::one_key_per_shard();
-    let keys = (0_u32..).map(|number| Bytes::copy_from_slice(&number.to_le_bytes()));
+    let [journal_key, ..] = super::cluster::one_key_per_shard();
+    let keys = (0_u32..).map(|write_number| Bytes::copy_from_slice(&write_number.to_le_bytes()));
     let keys = keys.filter(|key| shard_of(key, 3) == NodeId(1)).take(8);
-    let mut expected = Vec::new();
-    for (number, key) in keys.cycle().take(1_500).enumerate() {
-        let value = Bytes::from(vec![number as u8; VALUE_BYTES]);
+    let mut expected_journal = Vec::new();
+    for (write_number, key) in keys.cycle().take(1_500).enumerate() {
+        let value = Bytes::from(vec![write_number as u8; VALUE_BYTES]);
         load.values.insert(key.clone(), value.clone());
-        expected.push(number as u8);
+        expected_journal.push(write_number as u8);
         let append = Step::Append {
-            key: journal.clone(),
+            key: journal_key.clone(),
             value: value.slice(..1),
         };
         let steps = vec![Step::Put { key, value }, append];
         let outcome = load.call(&Operation::Transact { steps });
         assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
         // A checkpoint begins after 64 commits and lasts for about eight.
-        if number % 67 == 66 {
+        if write_number % 67 == 66 {
             let (node_index, _) = load.cluster.hosts()[&NodeId(1)];
             load.cluster.world.crash(node_index, None);
             load.cluster.run_for(Duration::from_secs(2));
@@ -332,6 +332,6 @@ fn a_host_may_fail_during_a_background_checkpoint() {
             load.cluster.run_for(Duration::from_secs(1));
         }
     }
-    load.values.insert(journal, expected.into());
+    load.values.insert(journal_key, expected_journal.into());
     load.assert_values();
 }

@@ -56,15 +56,15 @@ impl Machine {
         Self::start_among(options, 1, NodeId(1), boot, disk)
     }
 
-    /// Starts one of `count` machines.
+    /// Starts one of `machine_count` machines.
     pub(super) fn start_among(
         options: &ShardOptions,
-        count: u16,
+        machine_count: u16,
         node: NodeId,
         boot: u32,
         disk: Vec<(Lsn, Record)>,
     ) -> Result<Self, RecoverError> {
-        let members = Members::new((1..=count).map(NodeId)).expect("distinct machines");
+        let members = Members::new((1..=machine_count).map(NodeId)).expect("distinct machines");
         let config = Shards::config(options, &members, node).expect("the options fit");
         let last_lsn = disk.last().map_or(Lsn::ZERO, |(lsn, _)| *lsn);
         let mut machine = Self {
@@ -179,9 +179,9 @@ impl Machine {
 
     /// The records that would survive a crash now.
     pub(super) fn durable_records(&self) -> Vec<(Lsn, Record)> {
-        let durable = self.output.released_before..=self.gate.durable();
+        let durable_lsns = self.output.released_before..=self.gate.durable();
         let records = self.disk.iter();
-        let retained = records.filter(|(lsn, _)| durable.contains(lsn));
+        let retained = records.filter(|(lsn, _)| durable_lsns.contains(lsn));
         retained.cloned().collect()
     }
 }

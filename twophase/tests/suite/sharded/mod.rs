@@ -46,8 +46,8 @@ fn seeds() -> Range<u64> {
         return SEEDS;
     };
     let (first, end) = requested.split_once("..").unwrap_or(("0", &requested));
-    let number = |text: &str| text.parse().expect("a number");
-    number(first)..number(end)
+    let parse_seed = |text: &str| text.parse().expect("a number");
+    parse_seed(first)..parse_seed(end)
 }
 
 /// Strict serializability under all faults of the simulator, reads over all shards included; then
@@ -70,8 +70,11 @@ fn every_seed_is_strictly_serializable() {
         totals.operations, totals.unknown, totals.faults, totals.checks
     );
     // A few named seeds need not have every fault.
-    let expected = [FaultKind::Kill, FaultKind::Isolate, FaultKind::Powerloss];
-    for kind in expected.into_iter().filter(|_| seeds().count() >= 100) {
+    let expected_faults = [FaultKind::Kill, FaultKind::Isolate, FaultKind::Powerloss];
+    for kind in expected_faults
+        .into_iter()
+        .filter(|_| seeds().count() >= 100)
+    {
         assert!(
             totals.faults.contains_key(&kind),
             "{kind} was never injected"
@@ -132,12 +135,12 @@ fn transfer_with_crash_after(
     let read = Operation::Read {
         keys: keys.to_vec(),
     };
-    let payment = cluster.call(
+    let payment_call = cluster.call(
         0,
         1,
         &add_operation(&[(&keys[0], 10), (&keys[1], 10), (&keys[2], 10)]),
     );
-    cluster.await_response(payment);
+    cluster.await_response(payment_call);
     cluster.run_for(Duration::from_millis(200));
     let transfer = add_operation(&[(&keys[0], -3), (&keys[1], 2), (&keys[2], 1)]);
     let started_at = cluster.world.now();
@@ -156,23 +159,23 @@ fn transfer_with_crash_after(
     }
     let deadline = crashed_at + Duration::from_secs(5);
     let survivor = (victim + 1) % 3;
-    let (mut elected_at, mut early_read) = (None, None);
+    let (mut elected_at, mut early_read_call) = (None, None);
     // The repeated transfer is in doubt for a while as well, like any other; the failure is not the
     // cause.
-    let mut interrupted = BTreeSet::new();
+    let mut interrupted_transactions = BTreeSet::new();
     loop {
         let hosts = cluster.hosts();
         let mut in_doubt = hosts.values().flat_map(|(_, in_doubt)| in_doubt);
         if elected_at.is_none() {
-            interrupted.extend(in_doubt.clone().copied());
+            interrupted_transactions.extend(in_doubt.clone().copied());
         }
         if hosts.len() == 3 {
             if elected_at.is_none() {
                 elected_at = Some(cluster.world.now());
                 // Read while shards may still be in doubt.
-                early_read = Some(cluster.call(survivor, 3, &read));
+                early_read_call = Some(cluster.call(survivor, 3, &read));
             }
-            if !in_doubt.any(|transaction| interrupted.contains(transaction)) {
+            if !in_doubt.any(|transaction| interrupted_transactions.contains(transaction)) {
                 break;
             }
         }
@@ -182,8 +185,8 @@ fn transfer_with_crash_after(
     let resolved_at = cluster.world.now();
     let (_, outcome) = cluster.await_response(transfer_call);
     assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
-    if let Some(early_read) = early_read {
-        let balances = cluster.read_values(early_read);
+    if let Some(early_read_call) = early_read_call {
+        let balances = cluster.read_values(early_read_call);
         let is_atomic = balances == [10, 10, 10] || balances == [7, 12, 11];
         assert!(is_atomic, "half a transfer was read: {balances:?}");
     }
@@ -202,7 +205,7 @@ fn transfer_with_crash_after(
 /// outcome.
 #[test]
 fn any_machine_may_die_at_any_step() {
-    let (mut crashes, mut longest) = (0, (Duration::ZERO, Duration::ZERO));
+    let (mut crashes, mut longest_times) = (0, (Duration::ZERO, Duration::ZERO));
     for victim in 0..3 {
         for keep in [Keep::Synced, Keep::All] {
             for steps in 0.. {
@@ -212,19 +215,22 @@ fn any_machine_may_die_at_any_step() {
                     break;
                 };
                 crashes += 1;
-                longest = (longest.0.max(election_time), longest.1.max(in_doubt_time));
+                longest_times = (
+                    longest_times.0.max(election_time),
+                    longest_times.1.max(in_doubt_time),
+                );
             }
         }
     }
     println!(
         "{crashes} deaths; no host for {:?}, then in doubt for {:?}",
-        longest.0, longest.1
+        longest_times.0, longest_times.1
     );
     assert!(crashes > 300, "only {crashes} deaths");
     assert!(
-        longest.1 <= MESSAGE_DELAY * 12,
+        longest_times.1 <= MESSAGE_DELAY * 12,
         "in doubt for {:?}",
-        longest.1
+        longest_times.1
     );
 }
 

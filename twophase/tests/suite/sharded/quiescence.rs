@@ -81,9 +81,9 @@ fn quiescent_shards_serve_although_a_machine_is_lost() {
             Duration::from_secs(10),
             Some(allow_quiescence),
         );
-        let before = cluster.world.counts();
+        let counts_before = cluster.world.counts();
         cluster.run_for(Duration::from_secs(10));
-        assert_eq!(cluster.world.counts().since(before).messages, 0);
+        assert_eq!(cluster.world.counts().since(counts_before).messages, 0);
         cluster.world.crash(victim, None);
         let keys = one_key_per_shard();
         let changes = keys.each_ref().map(|key| (key, 1));
@@ -174,9 +174,9 @@ fn a_stop_waits_until_the_shards_are_handed_over() {
         (was_requested, std::mem::take(&mut out.answers))
     };
     let rejection = |id, refusal| vec![(CallId(id), Answer::Refused(refusal))];
-    let without_shards = request_transfer(&mut service, 1, None);
+    let transfer_without_shards = request_transfer(&mut service, 1, None);
     assert_eq!(
-        without_shards,
+        transfer_without_shards,
         (false, rejection(1, Refusal::NotLeader(None)))
     );
     let hosting = Event::Hosting {

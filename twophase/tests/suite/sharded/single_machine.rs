@@ -55,18 +55,18 @@ fn a_large_state_is_written_in_bounded_batches() {
             machine.input(Input::Reclaim(durable_before));
         }
     }
-    let peak_unsynced = machine.unsynced_bytes_max;
+    let peak_unsynced_bytes = machine.unsynced_bytes_max;
     assert!(
-        (1 << 20..=8 << 20).contains(&peak_unsynced),
-        "{peak_unsynced} bytes at once"
+        (1 << 20..=8 << 20).contains(&peak_unsynced_bytes),
+        "{peak_unsynced_bytes} bytes at once"
     );
     let is_snapshot = |(_, record): &&(Lsn, Record)| record.kind() == "Snapshot";
     let snapshot_parts = machine.disk.iter().filter(is_snapshot).count();
     assert!(snapshot_parts > 30, "{snapshot_parts} pieces of snapshots");
 
-    let restored = Machine::start(&options, 2, machine.durable_records())
+    let restored_state = Machine::start(&options, 2, machine.durable_records())
         .map(|mut restarted| restarted.run_until_restored());
-    assert!(restored == Ok(state), "another state");
+    assert!(restored_state == Ok(state), "another state");
     // In the middle of a snapshot, or between its last piece and the group's record.
     for disk in crash_disks.into_iter().step_by(11) {
         let restarted = Machine::start(&options, 2, disk);

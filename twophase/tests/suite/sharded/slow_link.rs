@@ -110,8 +110,8 @@ impl Network {
         }
     }
 
-    fn run_for(&mut self, span: Duration) {
-        let end = self.now + span;
+    fn run_for(&mut self, duration: Duration) {
+        let end = self.now + duration;
         while self.now < end {
             self.step();
         }
@@ -119,7 +119,7 @@ impl Network {
 
     /// Has the shard write a state of `bytes` bytes, wherever it is hosted.
     fn write_checkpoint(&mut self, bytes: usize) {
-        let hosted = self.machines.values_mut().find_map(|machine| {
+        let boot_and_host = self.machines.values_mut().find_map(|machine| {
             let boots = machine
                 .output
                 .events
@@ -130,7 +130,7 @@ impl Network {
                 });
             Some((boots.last()??, machine))
         });
-        let (boot, machine) = hosted.expect("one hosts");
+        let (boot, machine) = boot_and_host.expect("one hosts");
         machine.input(Input::Request(Request::Node {
             shard: SHARD,
             run: boot,
@@ -185,11 +185,15 @@ fn a_snapshot_arrives_over_a_slow_link() {
 #[test]
 fn a_part_of_a_snapshot_that_is_lost_is_sent_again() {
     let parts = catch_up(true);
-    let copies = |position: usize| {
+    let copies_of_part = |position: usize| {
         parts
             .iter()
             .filter(|(offset, _)| *offset == parts[position].0)
             .count()
     };
-    assert_eq!((copies(0), copies(1), copies(3)), (1, 2, 1), "{parts:?}");
+    assert_eq!(
+        (copies_of_part(0), copies_of_part(1), copies_of_part(3)),
+        (1, 2, 1),
+        "{parts:?}"
+    );
 }

@@ -67,8 +67,8 @@ fn one_disk_may_hold_half_a_transaction_that_it_can_neither_complete_nor_undo() 
         .last()
         .expect("it has written");
     for _ in 0..4 {
-        let reclaimed = cluster.world.input(survivor, Input::Reclaim(last_lsn));
-        assert_eq!(reclaimed, Ok(true));
+        let reclaim_result = cluster.world.input(survivor, Input::Reclaim(last_lsn));
+        assert_eq!(reclaim_result, Ok(true));
         cluster.run_for(SECOND);
     }
 

@@ -116,18 +116,18 @@ impl Attack {
             return Ok(format!("{attempts} tries; the node does not run any more"));
         }
         let rejected_total = rejection_count(&self.fault, self.node, nodes).await?;
-        let rejected = rejected_total.saturating_sub(self.rejected_before);
-        let names: Vec<_> = rejection_counters(&self.fault)
+        let rejected_count = rejected_total.saturating_sub(self.rejected_before);
+        let counter_names: Vec<_> = rejection_counters(&self.fault)
             .iter()
             .map(|c| c.name())
             .collect();
         let summary = format!(
-            "{attempts} tries at node {}, which counts {rejected} more as {}",
+            "{attempts} tries at node {}, which counts {rejected_count} more as {}",
             self.node,
-            names.join(" or ")
+            counter_names.join(" or ")
         );
         // Slow connections are rejected only after a timeout.
-        if rejected == 0 && !matches!(self.fault, Fault::Slowloris(_)) {
+        if rejected_count == 0 && !matches!(self.fault, Fault::Slowloris(_)) {
             bail!("{summary}: it has let malicious peers in");
         }
         Ok(summary)

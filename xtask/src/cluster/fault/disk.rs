@@ -14,30 +14,30 @@ use std::{collections::BTreeMap, path::Path};
 #[derive(Default, Debug)]
 pub(super) struct ExpectedExits {
     /// Nodes whose latest process was told to fail a sync.
-    armed: SortedSet<NodeId>,
+    armed_nodes: SortedSet<NodeId>,
     /// Crash logs of earlier processes that exited as expected. [`Nodes`] keeps a crash log after a
     /// restart, until the next crash replaces it.
-    explained: BTreeMap<NodeId, String>,
+    explained_crash_logs: BTreeMap<NodeId, String>,
 }
 
 impl ExpectedExits {
     pub(super) fn arm(&mut self, nodes: &[NodeId]) {
-        self.armed.extend(nodes.iter().copied());
+        self.armed_nodes.extend(nodes.iter().copied());
     }
 
     /// Records that no I/O error is pending on a node, so that any further exit is unexpected.
     pub(super) fn disarm(&mut self, node: NodeId, crash_log: Option<&str>) {
-        if self.armed.remove(&node)
+        if self.armed_nodes.remove(&node)
             && let Some(crash_log) = crash_log
         {
-            self.explained.insert(node, crash_log.to_owned());
+            self.explained_crash_logs.insert(node, crash_log.to_owned());
         }
     }
 
     pub(super) fn contains(&self, node: NodeId, crash_log: &str) -> bool {
-        self.armed.contains(&node)
+        self.armed_nodes.contains(&node)
             || self
-                .explained
+                .explained_crash_logs
                 .get(&node)
                 .is_some_and(|log| log == crash_log)
     }
@@ -82,8 +82,11 @@ impl FaultInjector {
             self.killed_targets.record_kill(target, targets);
         }
         // Arm all nodes before waiting: in a power loss they fail together.
-        let running = nodes.running_nodes();
-        let targets = targets.iter().copied().filter(|n| running.contains(n));
+        let running_nodes = nodes.running_nodes();
+        let targets = targets
+            .iter()
+            .copied()
+            .filter(|n| running_nodes.contains(n));
         let targets: Vec<_> = targets.collect();
         nodes.save_counters(&targets).await;
         self.record_full_disks(&targets, nodes).await;
@@ -137,16 +140,17 @@ impl FaultInjector {
         Ok(())
     }
 
-    /// Records which disks became full. Only the processes know, and those in `exiting` are about to
+    /// Records which disks became full. Only the processes know, and those in `exiting_nodes` are about to
     /// exit.
-    pub(super) async fn record_full_disks(&mut self, exiting: &[NodeId], nodes: &mut Nodes) {
-        let (alive, paused) = (nodes.running_nodes(), nodes.paused_nodes());
+    pub(super) async fn record_full_disks(&mut self, exiting_nodes: &[NodeId], nodes: &mut Nodes) {
+        let (running_nodes, paused_nodes) = (nodes.running_nodes(), nodes.paused_nodes());
         for (fault_index, targets) in self.active_faults() {
             if !matches!(self.faults()[fault_index].fault, Fault::Enospc(_)) {
                 continue;
             }
-            let can_respond = |node: &&NodeId| alive.contains(node) && !paused.contains(node);
-            let to_query = targets.iter().filter(|node| exiting.contains(node));
+            let can_respond =
+                |node: &&NodeId| running_nodes.contains(node) && !paused_nodes.contains(node);
+            let to_query = targets.iter().filter(|node| exiting_nodes.contains(node));
             for node in to_query.filter(can_respond) {
                 if matches!(
                     nodes.send_disk_command(*node, "well enospc").await,
@@ -244,19 +248,19 @@ impl FaultInjector {
         resume(&nodes.paused_nodes(), nodes).await?;
         // Record the state now: checking one fault may restart a node, whose new process knows
         // nothing of the other faults.
-        let (running, crashed) = (nodes.running_nodes(), nodes.crashed().clone());
+        let (running_nodes, crash_logs) = (nodes.running_nodes(), nodes.crashed().clone());
         let specs: Vec<_> = self.schedule.faults.iter().cloned().enumerate().collect();
         // End all faults first, so that they are not injected again into restarted nodes.
-        let mut affected = self.take_active_targets();
+        let mut targets_by_fault = self.take_active_targets();
         for (fault_index, spec) in specs {
             let attack_result = self.end_attacks(fault_index, nodes).await;
             attack_result.with_context(|| format!("--fault '{spec}'"))?;
-            for node in affected.remove(&fault_index).unwrap_or_default() {
-                let crash_log = crashed.get(&node);
+            for node in targets_by_fault.remove(&fault_index).unwrap_or_default() {
+                let crash_log = crash_logs.get(&node);
                 let error_message =
                     |description: &str| format!("--fault '{spec}': node {node} {description}");
                 match spec.fault {
-                    Fault::Eio(_) | Fault::Enospc(_) if running.contains(&node) => {
+                    Fault::Eio(_) | Fault::Enospc(_) if running_nodes.contains(&node) => {
                         self.clear_disk_fault(fault_index, &spec, node, nodes)
                             .await?;
                     }
@@ -265,8 +269,8 @@ impl FaultInjector {
                     }
                     Fault::Eio(_) => {
                         let stderr = crash_log.map_or("is gone", String::as_str);
-                        let restarted = self.restart(&[node], nodes).await;
-                        restarted.with_context(|| error_message("did not recover from it"))?;
+                        let restart_result = self.restart(&[node], nodes).await;
+                        restart_result.with_context(|| error_message("did not recover from it"))?;
                         self.add_note(fault_index, &format!("{stderr}; intact after a restart"));
                     }
                     Fault::Enospc(_)
@@ -281,8 +285,8 @@ impl FaultInjector {
                     Fault::Torn(_) | Fault::Lost(_) | Fault::Powerloss
                         if !nodes.running_nodes().contains(&node) =>
                     {
-                        let restarted = self.restart(&[node], nodes).await;
-                        restarted.with_context(|| error_message("did not recover from it"))?;
+                        let restart_result = self.restart(&[node], nodes).await;
+                        restart_result.with_context(|| error_message("did not recover from it"))?;
                         self.add_note(
                             fault_index,
                             &format!("node {node} is intact after a restart"),

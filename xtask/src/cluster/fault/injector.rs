@@ -49,7 +49,7 @@ pub(crate) struct FaultInjector {
     /// The targets of each active fault, to be healed when it ends.
     active_targets: SortedMap<usize, Vec<NodeId>>,
     /// Faults that were configured and did not happen.
-    pub(super) missed: Vec<String>,
+    pub(super) missed_faults: Vec<String>,
     /// Nodes whose log can no longer be opened.
     pub(super) damaged_nodes: SortedSet<NodeId>,
     /// Nodes that are expected to exit because of a failing disk.
@@ -75,7 +75,7 @@ impl FaultInjector {
             killed_targets: KilledTargets::default(),
             cuts: Cuts::default(),
             active_targets: SortedMap::new(),
-            missed: Vec::new(),
+            missed_faults: Vec::new(),
             damaged_nodes: SortedSet::new(),
             expected_exits: disk::ExpectedExits::default(),
             full_disks: SortedSet::new(),
@@ -153,8 +153,8 @@ impl FaultInjector {
     pub(super) fn record_missed(&mut self, fault_index: usize, reason: &str) {
         self.add_note(fault_index, &format!("it was never injected: {reason}"));
         let spec = &self.schedule.faults[fault_index];
-        let missed = format!("--fault '{spec}' was never injected: {reason}");
-        self.missed.push(missed);
+        let description = format!("--fault '{spec}' was never injected: {reason}");
+        self.missed_faults.push(description);
     }
 
     /// Whether the outage may begin some time after the fault: a node transfers leadership before
@@ -178,25 +178,25 @@ impl FaultInjector {
         recoveries: &Recoveries,
         sites: &[Site],
     ) -> Vec<FaultReport> {
-        let complete_report = |(fault, report): (&usize, &FaultReport)| {
-            let gap = outages.away(*fault);
+        let complete_report = |(fault_index, report): (&usize, &FaultReport)| {
+            let gap = outages.away(*fault_index);
             let mut report = report.clone();
-            let ms = |span: Duration| span.as_secs_f64() * 1000.0;
+            let to_ms = |span: Duration| span.as_secs_f64() * 1000.0;
             let site_outages = |site| {
                 [Kind::Write, Kind::Read].map(|kind| {
                     let traffic = Traffic::new(site, kind);
                     let mut outage = Outage::default();
                     outage.ms = outages
-                        .of_traffic(*fault, traffic)
-                        .map(|gap| ms(gap.lasted));
-                    outages.is_measured(*fault, traffic).then_some(outage)
+                        .of_traffic(*fault_index, traffic)
+                        .map(|gap| to_ms(gap.lasted));
+                    outages.is_measured(*fault_index, traffic).then_some(outage)
                 })
             };
-            report.outage_ms = gap.map(|gap| ms(gap.lasted));
-            report.recovery = recoveries.for_fault(*fault, gap);
-            report.in_doubt = recoveries.in_doubt(*fault);
-            report.served_ms = outages.served_earlier(*fault).map(ms);
-            report.nodes_ms = outages.nodes_recovered(*fault).map(ms);
+            report.outage_ms = gap.map(|gap| to_ms(gap.lasted));
+            report.recovery = recoveries.for_fault(*fault_index, gap);
+            report.in_doubt = recoveries.in_doubt(*fault_index);
+            report.served_ms = outages.served_earlier(*fault_index).map(to_ms);
+            report.nodes_ms = outages.nodes_recovered(*fault_index).map(to_ms);
             [report.writes, report.reads] = site_outages(None);
             for (index, site) in sites.iter().enumerate() {
                 let mut outage = SiteOutage::default();
@@ -211,7 +211,7 @@ impl FaultInjector {
 
     /// Descriptions of the faults that never took effect. If there are any, the run is invalid.
     pub(crate) fn missed_faults(&self) -> &[String] {
-        &self.missed
+        &self.missed_faults
     }
 
     /// Adds a text to the report of a fault.
@@ -225,7 +225,7 @@ impl FaultInjector {
         };
         report.detail = Some(match report.detail.take() {
             None => description.to_owned(),
-            Some(before) => format!("{before}; {description}"),
+            Some(earlier_detail) => format!("{earlier_detail}; {description}"),
         });
     }
 
@@ -238,7 +238,11 @@ impl FaultInjector {
     pub(super) fn active_faults(&self) -> Vec<(usize, Vec<NodeId>)> {
         let active = self.active_targets.iter();
         let mut active: Vec<_> = active.map(|(f, targets)| (*f, targets.clone())).collect();
-        let injected_at = |fault: &usize| self.reports.get(fault).map_or(0.0, |report| report.at_s);
+        let injected_at = |fault_index: &usize| {
+            self.reports
+                .get(fault_index)
+                .map_or(0.0, |report| report.at_s)
+        };
         active.sort_by(|(a, _), (b, _)| injected_at(a).total_cmp(&injected_at(b)));
         active
     }
@@ -284,15 +288,15 @@ impl FaultInjector {
             self.record_missed(fault_index, reason);
             return Ok(());
         }
-        let kind = &spec.fault;
-        match kind.family() {
+        let fault = &spec.fault;
+        match fault.family() {
             FaultFamily::Process => {
-                self.inject_process_fault(fault_index, kind, &targets, nodes)
+                self.inject_process_fault(fault_index, fault, &targets, nodes)
                     .await
             }
-            FaultFamily::Link => self.degrade_links(kind, nodes).await,
+            FaultFamily::Link => self.degrade_links(fault, nodes).await,
             FaultFamily::Partition => {
-                let commands = self.begin_partition(fault_index, kind, &targets);
+                let commands = self.begin_partition(fault_index, fault, &targets);
                 send_link_commands(nodes, &commands).await
             }
             FaultFamily::Crash | FaultFamily::Disk => {
@@ -302,13 +306,13 @@ impl FaultInjector {
             FaultFamily::Damage => self.damage_logs(fault_index, spec, &targets, nodes).await,
             FaultFamily::Peer => {
                 for node in targets {
-                    let attack = Attack::begin(kind, node, nodes).await?;
+                    let attack = Attack::begin(fault, node, nodes).await?;
                     self.attacks.entry(fault_index).or_default().push(attack);
                 }
                 Ok(())
             }
             FaultFamily::Membership => {
-                self.change_members(fault_index, kind, &targets, nodes)
+                self.change_members(fault_index, fault, &targets, nodes)
                     .await
             }
             FaultFamily::Clock => Err(anyhow!("real processes here share one clock")),
@@ -322,13 +326,13 @@ impl FaultInjector {
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
         let active_targets = self.active_targets.remove(&fault_index).unwrap_or_default();
-        let kind = &spec.fault;
-        match kind.family() {
+        let fault = &spec.fault;
+        match fault.family() {
             FaultFamily::Process => {
-                self.heal_processes(fault_index, kind, &active_targets, nodes)
+                self.heal_processes(fault_index, fault, &active_targets, nodes)
                     .await
             }
-            FaultFamily::Link => self.restore_links(kind, nodes).await,
+            FaultFamily::Link => self.restore_links(fault, nodes).await,
             FaultFamily::Partition => {
                 let commands = self.cuts.end(fault_index);
                 send_link_commands(nodes, &commands).await
@@ -364,7 +368,7 @@ impl FaultInjector {
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
         nodes.reap();
-        let (mut down, mut running) = (Vec::new(), Vec::new());
+        let (mut down_nodes, mut running_nodes) = (Vec::new(), Vec::new());
         for node in targets {
             if self.damaged_nodes.contains(node) {
                 disk::expect_startup_rejection(*node, nodes).await?;
@@ -373,12 +377,12 @@ impl FaultInjector {
             self.throttled_processes
                 .retain(|(_, slowed), _| slowed != node);
             match nodes.running_nodes().contains(node) {
-                true => running.push(*node),
-                false => down.push(*node),
+                true => running_nodes.push(*node),
+                false => down_nodes.push(*node),
             }
         }
-        self.start_together(&down, nodes).await?;
-        for node in running {
+        self.start_together(&down_nodes, nodes).await?;
+        for node in running_nodes {
             self.record_full_disks(&[node], nodes).await;
             nodes.stop_node(node).await?;
             self.start_together(&[node], nodes).await?;
@@ -388,13 +392,17 @@ impl FaultInjector {
 
     /// Starts nodes concurrently. Otherwise the measured outage would be the sum of their start
     /// times.
-    async fn start_together(&mut self, down: &[NodeId], nodes: &mut Nodes) -> anyhow::Result<()> {
+    async fn start_together(
+        &mut self,
+        down_nodes: &[NodeId],
+        nodes: &mut Nodes,
+    ) -> anyhow::Result<()> {
         let mut starts = FuturesUnordered::new();
-        for node in down {
+        for node in down_nodes {
             starts.push(nodes.begin_restart(*node).await?);
         }
-        while let Some(listening) = starts.next().await {
-            let node = nodes.admit(listening?).await?;
+        while let Some(start_result) = starts.next().await {
+            let node = nodes.admit(start_result?).await?;
             self.reapply_active_faults(node, nodes).await?;
         }
         Ok(())
@@ -467,7 +475,7 @@ impl FaultInjector {
         };
         let roles = Roles {
             node_count: self.node_count,
-            alive: nodes.running_nodes(),
+            running_nodes: nodes.running_nodes(),
             leader: match preferred_node {
                 Some(preferred_node) => Some(preferred_node),
                 None if is_fixed_node(target) && second_target.is_none_or(is_fixed_node) => None,
@@ -480,7 +488,7 @@ impl FaultInjector {
             targets.extend(resolve(other)?);
         }
         if needs_process(fault) {
-            targets.retain(|node| roles.alive.contains(node));
+            targets.retain(|node| roles.running_nodes.contains(node));
         }
         Ok(targets)
     }
@@ -547,14 +555,14 @@ mod tests {
         let catalogue = Catalogue::of::<Shipped>();
         let mut injector = FaultInjector::new(&plans[0], Links::default(), catalogue);
         let mut nodes = Nodes::with_single_process(Command::new("true"), Duration::ZERO);
-        let (inject, late_time) = (injector.events()[0], Duration::from_millis(2_001));
-        let injection = injector.apply_event(inject, late_time, vec![NodeId(1)], &mut nodes);
+        let (inject_event, late_time) = (injector.events()[0], Duration::from_millis(2_001));
+        let injection = injector.apply_event(inject_event, late_time, vec![NodeId(1)], &mut nodes);
         injection.await.expect("there is nothing to do");
         assert_eq!(nodes.running_nodes(), [NodeId(1)]);
-        let missed = injector.missed_faults();
+        let missed_faults = injector.missed_faults();
         assert!(
-            missed[0].contains("kill:1@1s' was never injected: "),
-            "{missed:?}"
+            missed_faults[0].contains("kill:1@1s' was never injected: "),
+            "{missed_faults:?}"
         );
     }
 }

@@ -46,17 +46,17 @@ impl FaultInjector {
 
     /// The commands of the active link faults, oldest first.
     pub(super) fn active_link_commands(&self) -> impl Iterator<Item = String> {
-        let active = self.active_faults().into_iter();
-        let active =
-            active.filter_map(|(fault, _)| link_property(&self.faults()[fault].fault).ok());
-        active.map(|(property, value)| format!("{property} {value}"))
+        let active_faults = self.active_faults().into_iter();
+        let active_faults = active_faults
+            .filter_map(|(fault_index, _)| link_property(&self.faults()[fault_index].fault).ok());
+        active_faults.map(|(property, value)| format!("{property} {value}"))
     }
 
     /// The commands that begin a partition.
     pub(super) fn begin_partition(
         &mut self,
         fault_index: usize,
-        kind: &Fault,
+        fault: &Fault,
         targets: &[NodeId],
     ) -> Vec<(NodeId, String)> {
         let isolate = |directions: &[Direction]| {
@@ -65,7 +65,7 @@ impl FaultInjector {
                 .flat_map(|node| cuts::around(*node, self.node_count, directions))
                 .collect()
         };
-        let cut = match (kind, targets) {
+        let cut = match (fault, targets) {
             (Fault::Cut(..), [a, b]) => cuts::between(*a, *b),
             (Fault::Cut(..), [first, rest @ ..]) => rest
                 .iter()
@@ -91,13 +91,13 @@ impl FaultInjector {
         (1..=self.node_count)
             .map(NodeId)
             .flat_map(|node| {
-                let to_reapply = self.links.commands_for(node).iter();
-                let to_reapply = to_reapply.filter(|command| {
+                let baseline_commands = self.links.commands_for(node).iter();
+                let baseline_commands = baseline_commands.filter(|command| {
                     command.starts_with(property)
                         || (property == "delay" && command.starts_with("jitter"))
                 });
                 std::iter::once(reset_command.clone())
-                    .chain(to_reapply.cloned())
+                    .chain(baseline_commands.cloned())
                     .map(move |command| (node, command))
             })
             .collect()
@@ -125,8 +125,11 @@ pub(super) async fn send_link_commands(
     nodes: &mut Nodes,
     commands: &[(NodeId, String)],
 ) -> anyhow::Result<()> {
-    let alive = nodes.running_nodes();
-    for (node, command) in commands.iter().filter(|(node, _)| alive.contains(node)) {
+    let running_nodes = nodes.running_nodes();
+    for (node, command) in commands
+        .iter()
+        .filter(|(node, _)| running_nodes.contains(node))
+    {
         if nodes.queue_if_paused(*node, command) {
             continue;
         }

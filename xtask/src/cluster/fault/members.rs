@@ -21,28 +21,28 @@ impl FaultInjector {
     pub(super) async fn change_members(
         &mut self,
         fault_index: usize,
-        kind: &Fault,
+        fault: &Fault,
         targets: &[NodeId],
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
         for node in targets {
             let started_at = Instant::now();
-            let detail = match kind {
+            let detail = match fault {
                 Fault::Add(_) => self.add_member(*node, nodes).await,
                 Fault::Readmit(_) => self.readmit(*node, nodes).await,
                 Fault::Remove(_) => {
                     apply_change(nodes, &Change::Remove(*node)).await?;
-                    let removed_after = started_at.elapsed();
+                    let removal_time = started_at.elapsed();
                     if nodes.running_nodes().contains(node) {
                         self.record_full_disks(&[*node], nodes).await;
                         nodes.stop_node(*node).await?;
                     }
                     Ok(format!(
                         "node {node} was removed after {}, and stopped",
-                        format_ms(removed_after)
+                        format_ms(removal_time)
                     ))
                 }
-                _ => transfer_leadership(kind, *node, nodes).await,
+                _ => transfer_leadership(fault, *node, nodes).await,
             }?;
             self.add_note(
                 fault_index,
@@ -77,8 +77,8 @@ async fn apply_change(nodes: &Nodes, change: &Change) -> anyhow::Result<Index> {
 }
 
 /// Transfers leadership: to the best placed node when the target is the leader, otherwise to `node`.
-async fn transfer_leadership(kind: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::Result<String> {
-    let to = match kind {
+async fn transfer_leadership(fault: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::Result<String> {
+    let successor = match fault {
         Fault::Transfer(Target::Leader | Target::Coordinator) => None,
         _ => Some(node),
     };
@@ -87,7 +87,7 @@ async fn transfer_leadership(kind: &Fault, node: NodeId, nodes: &Nodes) -> anyho
         let group_client = nodes.operator().group(*group);
         // Do not retry: a failed transfer is a valid result.
         let response = group_client
-            .manage(Manage::Transfer(to), STEP_TIMEOUT)
+            .manage(Manage::Transfer(successor), STEP_TIMEOUT)
             .await;
         match ManageError::decode::<NodeId>(response) {
             Ok(leader) => new_leaders.push(leader),

@@ -14,11 +14,11 @@ impl FaultInjector {
     pub(super) async fn inject_process_fault(
         &mut self,
         fault_index: usize,
-        kind: &Fault,
+        fault: &Fault,
         targets: &[NodeId],
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
-        match kind {
+        match fault {
             Fault::Kill(target) => {
                 self.killed_targets.record_kill(*target, targets);
                 self.record_full_disks(targets, nodes).await;
@@ -58,17 +58,19 @@ impl FaultInjector {
     pub(super) async fn heal_processes(
         &mut self,
         fault_index: usize,
-        kind: &Fault,
+        fault: &Fault,
         targets: &[NodeId],
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
-        match kind {
+        match fault {
             Fault::Kill(_) => self.restart(targets, nodes).await?,
             Fault::Pause(_) => {
                 // Another fault may have killed a target meanwhile.
-                let running = nodes.running_nodes();
+                let running_nodes = nodes.running_nodes();
                 let targets = targets.iter().copied();
-                let targets: Vec<_> = targets.filter(|node| running.contains(node)).collect();
+                let targets: Vec<_> = targets
+                    .filter(|node| running_nodes.contains(node))
+                    .collect();
                 resume(&targets, nodes).await?;
             }
             // Dropping them lets the processes continue.

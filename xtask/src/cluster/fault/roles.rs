@@ -8,7 +8,7 @@ pub(crate) struct Roles {
     /// Number of nodes, including those that are down.
     pub(crate) node_count: u16,
     /// Running nodes.
-    pub(crate) alive: Vec<NodeId>,
+    pub(crate) running_nodes: Vec<NodeId>,
     /// The leader or coordinator, as the nodes report.
     pub(crate) leader: Option<NodeId>,
 }
@@ -26,7 +26,7 @@ impl Roles {
                 .map(|leader| vec![leader])
                 .ok_or_else(|| "no node reports a leader".to_owned()),
             Target::Follower | Target::Participant => self
-                .alive
+                .running_nodes
                 .iter()
                 .find(|node| Some(**node) != self.leader)
                 .map(|node| vec![*node])
@@ -63,7 +63,7 @@ mod tests {
     fn roles(leader: Option<u16>) -> Roles {
         Roles {
             node_count: 5,
-            alive: vec![NodeId(1), NodeId(2), NodeId(4)],
+            running_nodes: vec![NodeId(1), NodeId(2), NodeId(4)],
             leader: leader.map(NodeId),
         }
     }

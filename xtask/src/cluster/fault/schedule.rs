@@ -53,24 +53,24 @@ impl Schedule {
     /// A refusal if a fault is invalid, names a node that does not exist, would never take effect,
     /// or is not supported on real processes.
     pub(crate) fn new(
-        texts: &[String],
+        fault_texts: &[String],
         node_count: u16,
         measured_time: Duration,
     ) -> anyhow::Result<Self> {
         let mut schedule = Self::default();
-        let mut known_nodes = node_count;
-        for (fault_index, text) in texts.iter().enumerate() {
+        let mut known_node_count = node_count;
+        for (fault_index, text) in fault_texts.iter().enumerate() {
             let spec: FaultSpec = text.parse().map_err(|error| parse_error(text, &error))?;
-            if let Fault::Add(Target::Node(NodeId(new))) = spec.fault {
-                if new != known_nodes + 1 {
+            if let Fault::Add(Target::Node(NodeId(new_node))) = spec.fault {
+                if new_node != known_node_count + 1 {
                     return Err(refusal(format!(
                         "--fault '{text}' cannot be injected: the next node is node {}",
-                        known_nodes + 1
+                        known_node_count + 1
                     )));
                 }
-                known_nodes = new;
+                known_node_count = new_node;
             }
-            check_targets_and_time(&spec, known_nodes, measured_time)
+            check_targets_and_time(&spec, known_node_count, measured_time)
                 .and_then(|()| check_supported(&spec.fault))
                 .map_err(|cause| {
                     refusal(format!("--fault '{text}' cannot be injected: {cause}"))
@@ -117,11 +117,11 @@ impl Schedule {
 
     /// The highest ID of a node that is added; zero if none is.
     pub(crate) fn highest_added_node(&self) -> u16 {
-        let added = self.faults.iter().map(|spec| match spec.fault {
+        let added_nodes = self.faults.iter().map(|spec| match spec.fault {
             Fault::Add(Target::Node(NodeId(node))) => node,
             _ => 0,
         });
-        added.max().unwrap_or(0)
+        added_nodes.max().unwrap_or(0)
     }
 
     /// Whether any killed node is restarted.
@@ -146,15 +146,15 @@ impl Schedule {
 
     /// A member can be readmitted only when its disk was damaged before.
     fn check_readmits_follow_damage(&self) -> anyhow::Result<()> {
-        let mut damaged: SortedSet<Option<Target>> = SortedSet::new();
+        let mut damaged_targets: SortedSet<Option<Target>> = SortedSet::new();
         let injections = self.events.iter().filter(|event| event.is_injection());
         for event in injections {
             let spec = &self.faults[event.fault_index];
             match &spec.fault {
                 fault if fault.family() == FaultFamily::Damage => {
-                    damaged.insert(fault.target());
+                    damaged_targets.insert(fault.target());
                 }
-                Fault::Readmit(target) if !damaged.contains(&Some(*target)) => {
+                Fault::Readmit(target) if !damaged_targets.contains(&Some(*target)) => {
                     return Err(refusal(format!(
                         "--fault '{spec}' cannot be injected: nothing damages the disk of {target} \
                          before"
@@ -237,13 +237,13 @@ fn check_supported(fault: &Fault) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn schedule(texts: &[&str]) -> anyhow::Result<Schedule> {
-        let texts: Vec<_> = texts.iter().map(|text| (*text).to_owned()).collect();
-        Schedule::new(&texts, 3, Duration::from_secs(8))
+    fn schedule(fault_texts: &[&str]) -> anyhow::Result<Schedule> {
+        let fault_texts: Vec<_> = fault_texts.iter().map(|text| (*text).to_owned()).collect();
+        Schedule::new(&fault_texts, 3, Duration::from_secs(8))
     }
 
-    fn rejection(texts: &[&str]) -> String {
-        let error = schedule(texts).expect_err("it cannot be injected");
+    fn rejection(fault_texts: &[&str]) -> String {
+        let error = schedule(fault_texts).expect_err("it cannot be injected");
         assert!(error.is::<crate::exit_status::Refusal>());
         let text = error.to_string();
         assert_eq!(text.lines().count(), 1, "{text}");
@@ -272,7 +272,7 @@ mod tests {
 
     #[test]
     fn unsupported_fault_is_rejected_with_a_reason() {
-        for (texts, reason) in [
+        for (fault_texts, reason) in [
             (&["explode:2"][..], "explode"),
             (&["kill:4@1s"], "there are 3 nodes"),
             (&["cut:1-9@1s"], "there are 3 nodes"),
@@ -282,7 +282,7 @@ mod tests {
             (&["kill:4@2s", "add:4@1s"], "there are 3 nodes"),
             (&["readmit:2@1s"], "nothing damages the disk of 2"),
         ] {
-            let message = rejection(texts);
+            let message = rejection(fault_texts);
             assert!(message.contains(reason), "{message}");
         }
     }

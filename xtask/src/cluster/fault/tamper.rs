@@ -51,16 +51,16 @@ pub(super) fn tamper(
 /// promise to detect it.
 fn sealed_records(dir: &Path) -> anyhow::Result<Vec<RecordPlace>> {
     let locations = places(dir).context("looking for records to damage")?;
-    let sealed: Vec<_> = locations
+    let sealed_locations: Vec<_> = locations
         .into_iter()
         .filter(|location| location.sealed)
         .collect();
-    match sealed[..] {
+    match sealed_locations[..] {
         [] => Err(anyhow!(
             "the log in {} holds no sealed record",
             dir.display()
         )),
-        _ => Ok(sealed),
+        _ => Ok(sealed_locations),
     }
 }
 
@@ -113,8 +113,8 @@ fn misdirect_write(dir: &Path) -> anyhow::Result<String> {
 }
 
 fn open_read_write(file: &Path) -> anyhow::Result<File> {
-    let opened = File::options().read(true).write(true).open(file);
-    opened.with_context(|| format!("opening {}", file.display()))
+    let open_result = File::options().read(true).write(true).open(file);
+    open_result.with_context(|| format!("opening {}", file.display()))
 }
 
 fn file_name(file: &Path) -> String {

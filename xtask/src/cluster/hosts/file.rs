@@ -57,8 +57,8 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<Spec>> {
 
 /// Every address of a host name, as this machine sees it.
 fn resolve(name: &str) -> io::Result<Vec<IpAddr>> {
-    let resolved = (name, 0).to_socket_addrs()?;
-    Ok(resolved.map(|address| address.ip()).collect())
+    let addresses = (name, 0).to_socket_addrs()?;
+    Ok(addresses.map(|address| address.ip()).collect())
 }
 
 /// A function that resolves names.
@@ -90,13 +90,13 @@ fn check_reachability(hosts: Vec<Spec>) -> Result<Vec<Spec>, String> {
         return Err("it names no host".to_owned());
     }
     // Many machines resolve their own name to a loopback address.
-    let (loopback, others): (Vec<_>, Vec<_>) =
+    let (loopback_hosts, other_hosts): (Vec<_>, Vec<_>) =
         hosts.iter().partition(|spec| spec.address.is_loopback());
-    if let (Some(loopback), Some(other)) = (loopback.first(), others.first()) {
+    if let (Some(loopback_hosts), Some(other)) = (loopback_hosts.first(), other_hosts.first()) {
         return Err(format!(
             "`{}` is {} here, where {} cannot reach it: write its address in the network, and ssh={} if that is \
              its name",
-            loopback.name, loopback.address, other.name, loopback.ssh_destination
+            loopback_hosts.name, loopback_hosts.address, other.name, loopback_hosts.ssh_destination
         ));
     }
     Ok(hosts)
@@ -178,14 +178,14 @@ fn resolve_host_name(text: &str, resolve: Resolver) -> Result<IpAddr, String> {
             "`{text}` is neither an IP address nor a host name, such as 10.0.0.1 or db1.example.org"
         ));
     }
-    let resolved = resolve(name).map_err(|error| {
+    let addresses = resolve(name).map_err(|error| {
         format!(
             "no address is known for `{text}` ({error}): write the machine's IP address, and ssh={text} if that is \
              its name for ssh"
         )
     })?;
     // Prefer IPv4, as for a node's listen address.
-    let preferred_address = resolved.into_iter().min_by_key(IpAddr::is_ipv6);
+    let preferred_address = addresses.into_iter().min_by_key(IpAddr::is_ipv6);
     preferred_address.ok_or_else(|| format!("`{text}` has no address"))
 }
 

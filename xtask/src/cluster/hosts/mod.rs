@@ -193,8 +193,8 @@ impl Host {
         match &self.spec.program {
             None => self.copy_program().await,
             Some(program) => {
-                let probe = self.probe_program(program).await;
-                probe.with_context(|| {
+                let probe_result = self.probe_program(program).await;
+                probe_result.with_context(|| {
                     format!(
                         "{program} does not run there; leave program= out to have this one copied"
                     )
@@ -228,8 +228,8 @@ impl Host {
         let upload_result = self.ssh.upload_program(&program, remote_path).await;
         upload_result.context("this program could not be copied there")?;
         // The machine's libraries may be older, or its file system mounted `noexec`.
-        let probe = self.probe_program(remote_path).await;
-        probe.with_context(|| {
+        let probe_result = self.probe_program(remote_path).await;
+        probe_result.with_context(|| {
             format!(
                 "a copy of this program does not run in {}; build one for that machine and name it with program=PATH, \
                  or choose another directory with folder=PATH",
@@ -348,11 +348,11 @@ impl Host {
     /// If the process is gone, or the system does not report them.
     pub(crate) async fn usage(&self, pid: u32) -> anyhow::Result<Usage> {
         if !self.platform.starts_with("Linux") {
-            let time = self
+            let ps_output = self
                 .shell
                 .run_script(&format!("ps -o time= -p {pid}"))
                 .await?;
-            return Ok(proc::parse_ps(&time)?);
+            return Ok(proc::parse_ps(&ps_output)?);
         }
         let stat = self
             .shell

@@ -169,8 +169,8 @@ mod tests {
 
     const PLAIN_SSH_SCRIPT: &str = "exec sh -c \"$2\"";
 
-    async fn open_shell(ssh: &str, shells: &OpenShells) -> Shell {
-        Shell::open(&fake_ssh(ssh), shells)
+    async fn open_shell(ssh_script: &str, shells: &OpenShells) -> Shell {
+        Shell::open(&fake_ssh(ssh_script), shells)
             .await
             .expect("there is a shell")
     }
@@ -223,8 +223,8 @@ mod tests {
         assert_eq!(text.expect("it works"), "one\ntwo");
         drop(shell);
         let mut tasks = std::mem::take(&mut *shells.lock());
-        let exited = timeout(SCRIPT_TIMEOUT, tasks.join_next()).await;
-        assert!(matches!(exited, Ok(Some(Ok(())))), "{exited:?}");
+        let exit_result = timeout(SCRIPT_TIMEOUT, tasks.join_next()).await;
+        assert!(matches!(exit_result, Ok(Some(Ok(())))), "{exit_result:?}");
     }
 
     #[tokio::test]

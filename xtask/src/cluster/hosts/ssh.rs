@@ -135,9 +135,9 @@ impl Ssh {
     ) -> anyhow::Result<()> {
         // The end of the input does not pass through a terminal, and may discard buffered bytes on
         // the way. So the receiver counts the bytes, and the input stays open until it confirms.
-        let size = program.len();
+        let program_bytes = program.len();
         let receive_script = format!(
-            "head -c {size} > {remote_path} && test $(wc -c < {remote_path}) -eq {size} && chmod 700 {remote_path} && echo ok"
+            "head -c {program_bytes} > {remote_path} && test $(wc -c < {remote_path}) -eq {program_bytes} && chmod 700 {remote_path} && echo ok"
         );
         let mut session = self.start(&receive_script, None).await?;
         session.require_binary("install this program there and name it with program=PATH")?;
@@ -254,16 +254,16 @@ pub(crate) enum ErrorOutput {
 
 impl ErrorOutput {
     fn drain(stderr: ChildStderr) -> Self {
-        let captured = Arc::<Mutex<String>>::default();
-        let shared = Arc::clone(&captured);
+        let captured_tail = Arc::<Mutex<String>>::default();
+        let shared_tail = Arc::clone(&captured_tail);
         let task = tokio::spawn(async move {
             let mut stderr = BufReader::new(stderr);
             while let Some(line) = read_line(&mut stderr).await {
-                let mut captured = shared.lock().unwrap_or_else(PoisonError::into_inner);
-                *captured = tail(&format!("{captured}{line}"));
+                let mut captured_tail = shared_tail.lock().unwrap_or_else(PoisonError::into_inner);
+                *captured_tail = tail(&format!("{captured_tail}{line}"));
             }
         });
-        Self::Drained(task, captured)
+        Self::Drained(task, captured_tail)
     }
 
     fn to_file(command: &mut Command, log: &Path) -> anyhow::Result<Self> {
@@ -276,11 +276,11 @@ impl ErrorOutput {
     /// The last lines, once the process has exited.
     pub(crate) async fn tail(&mut self) -> String {
         match self {
-            Self::Drained(task, captured) => {
+            Self::Drained(task, captured_tail) => {
                 if !task.is_finished() {
                     let _ = timeout(STDERR_TIMEOUT, task).await;
                 }
-                captured
+                captured_tail
                     .lock()
                     .unwrap_or_else(PoisonError::into_inner)
                     .clone()
@@ -358,8 +358,8 @@ pub(super) mod tests {
         session.require_binary("").expect("it is clean");
         session.stdin.write_all(&sent).await.expect("it reads");
         let mut received = Vec::new();
-        let read = timeout(START_TIMEOUT, session.stdout.read_to_end(&mut received)).await;
-        read.expect("it ends").expect("it is a pipe");
+        let read_result = timeout(START_TIMEOUT, session.stdout.read_to_end(&mut received)).await;
+        read_result.expect("it ends").expect("it is a pipe");
         let expected = [format!("{}\n", session.pid).as_bytes(), &sent].concat();
         assert!(received == expected, "{ssh:?}");
     }
@@ -379,8 +379,8 @@ pub(super) mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let remote_path = directory.path().join("program");
         let program: Vec<u8> = (0..=255).cycle().take(1 << 20).collect();
-        let uploaded = ssh.upload_program(&program, remote_path.to_str().expect("it is text"));
-        uploaded.await.expect("it arrives");
+        let upload = ssh.upload_program(&program, remote_path.to_str().expect("it is text"));
+        upload.await.expect("it arrives");
         assert!(fs::read(remote_path).expect("it is there") == program);
     }
 

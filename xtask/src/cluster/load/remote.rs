@@ -158,8 +158,8 @@ impl Generators {
 impl Generator {
     /// Copies the clients' certificate from `directory` to the host, and starts the process there.
     async fn spawn(
-        site: &str,
-        index: usize,
+        site_name: &str,
+        site_index: usize,
         host: &Host,
         cluster: &str,
         directory: &Path,
@@ -171,10 +171,11 @@ impl Generator {
         } = Files::of(Role::Client, Path::new(""));
         let files = [certificate, key, authority].map(|file| file.display().to_string());
         host.upload_files(cluster, directory, &files).await?;
-        let session = host.start_load_generator(cluster, index).await;
+        let session = host.start_load_generator(cluster, site_index).await;
         Ok(Self {
-            site: site.to_owned(),
-            session: session.with_context(|| format!("starting the load generator at {site}"))?,
+            site: site_name.to_owned(),
+            session: session
+                .with_context(|| format!("starting the load generator at {site_name}"))?,
         })
     }
 

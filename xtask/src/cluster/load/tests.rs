@@ -53,7 +53,7 @@ type StoreState = Mutex<(BTreeMap<Bytes, (u64, Bytes)>, u64)>;
 #[derive(Default)]
 struct InFlightStats {
     in_flight: usize,
-    peak: usize,
+    in_flight_max: usize,
     shortest_timeout: Option<Duration>,
 }
 
@@ -62,22 +62,22 @@ struct FakeNodes(Vec<Behaviour>, StoreState, Mutex<InFlightStats>);
 impl FakeNodes {
     /// Executes an operation. Versions count all writes.
     fn execute(&self, body: Bytes, stores_writes: bool) -> kv::Outcome {
-        let (stored, writes) = &mut *self.1.lock().expect("the lock is not poisoned");
+        let (stored_values, write_count) = &mut *self.1.lock().expect("the lock is not poisoned");
         match kv::decode(body).expect("it is an operation") {
             kv::Operation::Put { key, value } => {
-                *writes += 1;
+                *write_count += 1;
                 if stores_writes {
-                    stored.insert(key, (*writes, value));
+                    stored_values.insert(key, (*write_count, value));
                 }
                 kv::Outcome::Written {
-                    position: *writes,
-                    version: Version(*writes),
+                    position: *write_count,
+                    version: Version(*write_count),
                 }
             }
             kv::Operation::Get { key } => {
-                let (version, value) = stored.get(&key).cloned().unwrap_or_default();
+                let (version, value) = stored_values.get(&key).cloned().unwrap_or_default();
                 kv::Outcome::Value {
-                    position: *writes,
+                    position: *write_count,
                     version: Version(version),
                     value,
                 }
@@ -118,13 +118,13 @@ impl Caller for FakeNodes {
                 let values = sharded::Outcome::Values { items };
                 Ok(Answer::Done(kv::encode(&values)))
             }
-            Behaviour::Locked(number) => {
+            Behaviour::Locked(account_number) => {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 let read = sharded::Operation::decode(body).expect("it is an operation");
                 let sharded::Operation::Read { keys } = read else {
                     panic!("only reads follow the load")
                 };
-                if keys[0].starts_with(&number.to_be_bytes()) {
+                if keys[0].starts_with(&account_number.to_be_bytes()) {
                     return Ok(Answer::Refused(Refusal::Busy));
                 }
                 let items = vec![sharded::Item::default()];
@@ -148,7 +148,7 @@ impl Caller for FakeNodes {
                 {
                     let mut stats = lock_stats();
                     stats.in_flight += 1;
-                    stats.peak = stats.peak.max(stats.in_flight);
+                    stats.in_flight_max = stats.in_flight_max.max(stats.in_flight);
                     stats.shortest_timeout = Some(
                         stats
                             .shortest_timeout
@@ -211,8 +211,8 @@ async fn run_load(nodes: Vec<Behaviour>, rate: Option<f64>) -> (ClientRecords, N
         .await;
     let load = Arc::into_inner(load).expect("every client has ended");
     #[allow(deprecated)]
-    let preferred = load.groups.preferred(0).node;
-    (load.records.close(), preferred)
+    let preferred_node = load.groups.preferred(0).node;
+    (load.records.close(), preferred_node)
 }
 
 #[tokio::test(start_paused = true)]
@@ -245,8 +245,8 @@ async fn acknowledged_writes_that_are_lost_do_not_pass_the_check() {
         let client_tasks = start(&load, clients).expect("it can be run");
         client_tasks.join_all().await;
         let written_key_count = load.records.written().len();
-        let unread = read_written(&load, Duration::from_secs(60), |_, _| {}).await;
-        assert_eq!(unread.expect("the workload is good"), None);
+        let unread_keys = read_written(&load, Duration::from_secs(60), |_, _| {}).await;
+        assert_eq!(unread_keys.expect("the workload is good"), None);
         let load = Arc::into_inner(load).expect("every client has ended");
         let records = load.records.close();
         let entries = records.history().expect("it was asked for").iter();
@@ -269,8 +269,8 @@ async fn keys_that_cannot_be_read_after_the_load_are_counted() {
         None,
     );
     let read_back = async || {
-        let unread = read_written(&load, Duration::ZERO, |_, _| {}).await;
-        unread.expect("the workload is good")
+        let unread_keys = read_written(&load, Duration::ZERO, |_, _| {}).await;
+        unread_keys.expect("the workload is good")
     };
     assert_eq!(read_back().await, None, "nothing was written");
     let mut client = load.client(1).expect("the workload is good");
@@ -309,11 +309,11 @@ async fn readback_concurrency_follows_client_count_unless_values_are_large() {
             load.records
                 .remember(1, write, times, Outcome::Timeout, None);
         }
-        let unread = read_written(&load, Duration::from_secs(60), |_, _| {}).await;
-        assert_eq!(unread.expect("the workload is good"), None);
+        let unread_keys = read_written(&load, Duration::from_secs(60), |_, _| {}).await;
+        assert_eq!(unread_keys.expect("the workload is good"), None);
         let stats = load.caller.2.lock().expect("the lock is not poisoned");
         assert_eq!(
-            stats.peak, max_in_flight,
+            stats.in_flight_max, max_in_flight,
             "{payload} bytes, {clients} clients"
         );
         assert!(
@@ -360,8 +360,8 @@ async fn transactions_without_concurrent_reads_are_unchecked() {
         reason.starts_with("unchecked: no read completed"),
         "{reason}"
     );
-    let unread = read_all(&load, Duration::ZERO, |_, _| {}).await;
-    assert_eq!(unread.expect("the workload is good"), None);
+    let unread_accounts = read_all(&load, Duration::ZERO, |_, _| {}).await;
+    assert_eq!(unread_accounts.expect("the workload is good"), None);
     assert_eq!(unobserved(&load), None, "now there are");
 }
 
@@ -369,7 +369,7 @@ async fn transactions_without_concurrent_reads_are_unchecked() {
 #[tokio::test(start_paused = true)]
 async fn check_does_not_wait_for_every_account_of_unresponsive_shards() {
     let timeout = Duration::from_secs(10);
-    for (behaviour, unread) in [
+    for (behaviour, unread_accounts) in [
         (
             Behaviour::Silent,
             Some("the accounts of 400 of 400 numbers"),
@@ -387,15 +387,18 @@ async fn check_does_not_wait_for_every_account_of_unresponsive_shards() {
         let mut load = new_load(Contract::AtomicCommit, vec![behaviour; 3], None);
         Arc::get_mut(&mut load).expect("it is ours").groups = Groups::of_shards(4, 3);
         let mut client = load.client(1).expect("the workload is good");
-        for number in 0..400 {
-            let change = client.write_to(number);
+        for account_number in 0..400 {
+            let change = client.write_to(account_number);
             let times = (Duration::ZERO, Duration::ZERO);
             load.records
                 .transacted(1, &change, times, Outcome::Done, None);
         }
         let started_at = Instant::now();
         let result = read_all(&load, timeout, |_, _| {}).await;
-        assert_eq!(result.expect("the workload is good").as_deref(), unread);
+        assert_eq!(
+            result.expect("the workload is good").as_deref(),
+            unread_accounts
+        );
         // This is virtual time.
         assert!(
             started_at.elapsed() < 2 * timeout,
@@ -442,27 +445,28 @@ async fn transfers_of_unknown_outcome_are_counted_for_their_accounts() {
 #[tokio::test(start_paused = true)]
 async fn clients_follow_the_hint_of_a_node_that_does_not_lead() {
     let not_leader = Behaviour::Reject(Refusal::NotLeader(Some(NodeId(3))));
-    let (records, preferred) = run_load(
+    let (records, preferred_node) = run_load(
         vec![not_leader, Behaviour::Unreachable, Behaviour::Respond],
         None,
     )
     .await;
     let measured = records.recorder().measured();
-    assert_eq!(preferred, NodeId(3));
+    assert_eq!(preferred_node, NodeId(3));
     assert_eq!((measured.counts.failed, measured.counts.timeouts), (0, 0));
     assert!(measured.counts.done > 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_node_costs_each_client_one_unknown_operation() {
-    let (records, preferred) = run_load(vec![Behaviour::Silent, Behaviour::Respond], None).await;
+    let (records, preferred_node) =
+        run_load(vec![Behaviour::Silent, Behaviour::Respond], None).await;
     let history = records.history().expect("it was asked for");
-    let unknown = history
+    let unknown_count = history
         .iter()
         .filter(|entry| entry.returned.is_none())
         .count();
-    assert_eq!(unknown, 4);
-    assert_eq!(preferred, NodeId(2));
+    assert_eq!(unknown_count, 4);
+    assert_eq!(preferred_node, NodeId(2));
     assert_eq!(records.recorder().measured().lost, 0);
 }
 

@@ -67,11 +67,8 @@ async fn poll_until_connected(
     fetch_status: impl AsyncFn(NodeId, Duration) -> Option<String>,
 ) {
     let deadline = Instant::now() + timeout;
-    while measurements
-        .iter()
-        .any(|(_, distance)| distance.is_connecting)
-    {
-        for (node, distance) in measurements
+    while measurements.iter().any(|(_, rtts)| rtts.is_connecting) {
+        for (node, rtts) in measurements
             .iter_mut()
             .filter(|(_, rtts)| rtts.is_connecting)
         {
@@ -80,7 +77,7 @@ async fn poll_until_connected(
                 return;
             }
             if let Some(status) = fetch_status(*node, remaining).await {
-                distance.update_from_status(&status, peer_count);
+                rtts.update_from_status(&status, peer_count);
             }
         }
         sleep(POLL_INTERVAL).await;
@@ -88,8 +85,8 @@ async fn poll_until_connected(
 }
 
 /// The longest round trip to or between `node_count` nodes, and whether it is partly an estimate.
-fn longest_rtt(distances: &[NodeRtts], node_count: usize) -> (Duration, bool) {
-    let mut client_rtts: Vec<_> = distances.iter().map(|node| node.client_rtt).collect();
+fn longest_rtt(node_rtts: &[NodeRtts], node_count: usize) -> (Duration, bool) {
+    let mut client_rtts: Vec<_> = node_rtts.iter().map(|node| node.client_rtt).collect();
     client_rtts.sort_unstable();
     if client_rtts.len() < node_count {
         // Assume that an unresponsive node is as far away as the farthest.
@@ -100,9 +97,9 @@ fn longest_rtt(distances: &[NodeRtts], node_count: usize) -> (Duration, bool) {
     }
     // The direct path between two nodes is rarely longer than the one through this machine.
     let detour_rtt: Duration = client_rtts.iter().rev().take(2).sum();
-    let peer_rtt = distances.iter().map(|node| node.peer_rtt).max();
+    let peer_rtt = node_rtts.iter().map(|node| node.peer_rtt).max();
     let longest_known = peer_rtt.unwrap_or_default().max(detour_rtt);
-    let is_known = distances.len() == node_count && distances.iter().all(|node| node.is_complete);
+    let is_known = node_rtts.len() == node_count && node_rtts.iter().all(|node| node.is_complete);
     match is_known {
         true => (longest_known, false),
         // A direct path is hardly ever twice as long as the detour.
@@ -121,17 +118,17 @@ impl Nodes {
             requests.spawn(timeout(PING_TIMEOUT, async move {
                 // The first response includes a handshake.
                 operator.inspect(node, PING_TIMEOUT).await.ok()?;
-                let mut distance = NodeRtts {
+                let mut rtts = NodeRtts {
                     client_rtt: PING_TIMEOUT,
                     ..NodeRtts::default()
                 };
                 for _ in 0..PING_COUNT {
                     let sent_at = Instant::now();
                     let status = operator.inspect(node, PING_TIMEOUT).await.ok()?;
-                    distance.client_rtt = distance.client_rtt.min(sent_at.elapsed());
-                    distance.update_from_status(&status, peer_count);
+                    rtts.client_rtt = rtts.client_rtt.min(sent_at.elapsed());
+                    rtts.update_from_status(&status, peer_count);
                 }
-                Some((node, distance))
+                Some((node, rtts))
             }));
         }
         let responses = requests.join_all().await.into_iter();
@@ -139,7 +136,7 @@ impl Nodes {
             .filter_map(|response| response.ok().flatten())
             .collect();
         let rtts_of = |measurements: &[(NodeId, NodeRtts)]| -> Vec<_> {
-            measurements.iter().map(|(_, distance)| *distance).collect()
+            measurements.iter().map(|(_, rtts)| *rtts).collect()
         };
         // The estimate for the missing round trips bounds the wait for them.
         let time_limit = CONNECT_TIMEOUT + longest_rtt(&rtts_of(&measurements), peer_count + 1).0;
@@ -173,8 +170,8 @@ mod tests {
     #[test]
     fn longest_rtt_covers_client_and_peer_measurements() {
         let ms = Duration::from_millis;
-        let longest_of = |distances: [(u64, u64); 3]| {
-            let measurements = distances.map(|(client_rtt, peer_rtt)| NodeRtts {
+        let longest_of = |rtts_ms: [(u64, u64); 3]| {
+            let measurements = rtts_ms.map(|(client_rtt, peer_rtt)| NodeRtts {
                 client_rtt: ms(client_rtt),
                 peer_rtt: ms(peer_rtt),
                 is_complete: true,
@@ -192,10 +189,10 @@ mod tests {
     async fn connecting_node_is_polled_again() {
         let early_status = r#"{"node": 1, "round_trips_us": {"2": 90}}"#;
         let later_status = r#"{"node": 1, "round_trips_us": {"2": 90, "3": 1500}}"#;
-        let (mut near, mut host) = (NodeRtts::default(), NodeRtts::default());
-        near.update_from_status(early_status, 2);
-        host.update_from_status(r#"{"node": 2, "groups": []}"#, 2);
-        let mut measurements = [(NodeId(1), near), (NodeId(2), host)];
+        let (mut near_rtts, mut multi_group_rtts) = (NodeRtts::default(), NodeRtts::default());
+        near_rtts.update_from_status(early_status, 2);
+        multi_group_rtts.update_from_status(r#"{"node": 2, "groups": []}"#, 2);
+        let mut measurements = [(NodeId(1), near_rtts), (NodeId(2), multi_group_rtts)];
         let responses = Mutex::new(vec![later_status, early_status]);
         let fetch_status = async |node: NodeId, _: Duration| {
             assert_eq!(node, NodeId(1), "the other one never tells");
@@ -209,9 +206,9 @@ mod tests {
             fetch_status,
         )
         .await;
-        let [(_, near), (_, host)] = measurements;
-        assert!(near.is_complete && !host.is_complete);
-        assert_eq!(near.peer_rtt, Duration::from_micros(1500));
+        let [(_, near_rtts), (_, multi_group_rtts)] = measurements;
+        assert!(near_rtts.is_complete && !multi_group_rtts.is_complete);
+        assert_eq!(near_rtts.peer_rtt, Duration::from_micros(1500));
     }
 
     #[test]
@@ -231,20 +228,20 @@ mod tests {
     #[test]
     fn unknown_rtt_is_not_treated_as_zero() {
         let ms = Duration::from_millis;
-        let near = NodeRtts {
+        let near_rtts = NodeRtts {
             client_rtt: ms(40),
             peer_rtt: ms(90),
             is_complete: true,
             is_connecting: false,
         };
-        assert_eq!(longest_rtt(&[near; 3], 3), (ms(90), false));
+        assert_eq!(longest_rtt(&[near_rtts; 3], 3), (ms(90), false));
         let without_peer_rtts = NodeRtts {
             peer_rtt: ms(0),
             is_complete: false,
-            ..near
+            ..near_rtts
         };
         assert_eq!(longest_rtt(&[without_peer_rtts; 3], 3), (ms(160), true));
-        assert_eq!(longest_rtt(&[near], 3), (ms(160), true));
+        assert_eq!(longest_rtt(&[near_rtts], 3), (ms(160), true));
         assert_eq!(longest_rtt(&[], 3), (4 * FALLBACK_RTT, true));
     }
 }

@@ -94,13 +94,13 @@ fn node_without_durable_state_is_not_restarted() {
 
 #[test]
 fn the_default_client_timeout_grows_with_link_delay() {
-    for (line, timeout) in [
+    for (line, timeout_ms) in [
         ("", 1_000),
         ("--link delay=300ms", 7_000),
         ("--link delay=300ms --timeout 500", 500),
     ] {
         let plans = build_plans(&parse_flags(line), &["a"], &[], &[], 7).expect("it can be run");
-        assert_eq!(plans[0].window.timeout, Duration::from_millis(timeout));
+        assert_eq!(plans[0].window.timeout, Duration::from_millis(timeout_ms));
         // Slack is measured when the nodes run on other machines.
         let scaled_timeout = plans[0].with_slack(Duration::from_secs(9)).window.timeout;
         let has_explicit_timeout = line.contains("--timeout");
@@ -115,12 +115,18 @@ fn the_default_client_timeout_grows_with_link_delay() {
 fn election_timeout_applies_only_to_algorithms_with_elections() {
     let flags = parse_flags("--election-timeout 2s");
     let plans = |names: &[&'static str]| build_plans(&flags, names, &[], &[], 7);
-    let both = plans(&["paxos", "raft"]).expect("raft elects");
-    let timeouts: Vec<_> = both.iter().map(|plan| plan.election_timeout).collect();
+    let paxos_and_raft_plans = plans(&["paxos", "raft"]).expect("raft elects");
+    let timeouts: Vec<_> = paxos_and_raft_plans
+        .iter()
+        .map(|plan| plan.election_timeout)
+        .collect();
     assert_eq!(timeouts, [None, Some(Duration::from_secs(2))]);
     // New nodes wait for an election timeout before one becomes leader.
     let startup_timeout = |plan: &Plan| plan.startup_timeout(Duration::ZERO);
-    assert!(startup_timeout(&both[1]) >= startup_timeout(&both[0]) + 2 * Duration::from_secs(2));
+    assert!(
+        startup_timeout(&paxos_and_raft_plans[1])
+            >= startup_timeout(&paxos_and_raft_plans[0]) + 2 * Duration::from_secs(2)
+    );
     assert!(plans(&["paxos"]).is_err());
 }
 
@@ -133,26 +139,29 @@ fn groups_apply_to_replicated_logs_and_not_to_baselines() {
     let select_algorithms = |line: &str, names: &[&'static str]| {
         splittable_algorithms(&parse_flags(line), names, contract)
     };
-    let both = ["paxos", "raft"];
-    assert_eq!(select_algorithms("", &both).expect("one group"), both);
+    let algorithms = ["paxos", "raft"];
     assert_eq!(
-        select_algorithms("--groups 8", &both).expect("all"),
+        select_algorithms("", &algorithms).expect("one group"),
+        algorithms
+    );
+    assert_eq!(
+        select_algorithms("--groups 8", &algorithms).expect("all"),
         ["raft"]
     );
-    let error = select_algorithms("--groups 8 --algorithm paxos,raft", &both);
+    let error = select_algorithms("--groups 8 --algorithm paxos,raft", &algorithms);
     let error = error.expect_err("paxos was asked for").to_string();
     assert!(error.contains("leave paxos out"), "{error}");
 
     assert!(
-        select_algorithms("--shards 4", &both).is_err(),
+        select_algorithms("--shards 4", &algorithms).is_err(),
         "neither has shards"
     );
-    let both = ["raft", "twophase"];
+    let algorithms = ["raft", "twophase"];
     assert_eq!(
-        select_algorithms("--shards 4", &both).expect("all"),
+        select_algorithms("--shards 4", &algorithms).expect("all"),
         ["twophase"]
     );
-    assert!(select_algorithms("--shards 4 --algorithm 2pc,raft", &both).is_err());
+    assert!(select_algorithms("--shards 4 --algorithm 2pc,raft", &algorithms).is_err());
     let separate_coordinator_flags = parse_flags("--shards 4 --coordinator apart");
     assert!(build_plans(&separate_coordinator_flags, &["twophase"], &[], &[], 7).is_err());
 
@@ -177,12 +186,12 @@ fn a_plain_run_of_five_algorithms_stays_under_two_minutes() {
         &[],
         7,
     );
-    let total: Duration = plans
+    let total_time: Duration = plans
         .expect("it can be run")
         .iter()
         .map(|plan| plan.window.end() + Duration::from_secs(2))
         .sum();
-    assert!(total < Duration::from_secs(120), "{total:?}");
+    assert!(total_time < Duration::from_secs(120), "{total_time:?}");
 }
 
 fn validated_plans(line: &str) -> anyhow::Result<Vec<Plan>> {

@@ -27,7 +27,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct InDoubtTracker {
     transactions: BTreeSet<Transaction>,
     locks: u64,
-    remaining: BTreeMap<NodeId, BTreeSet<Transaction>>,
+    unresolved_transactions: BTreeMap<NodeId, BTreeSet<Transaction>>,
     last_release_at: Duration,
 }
 
@@ -39,25 +39,29 @@ impl InDoubtTracker {
         node: NodeId,
         elapsed: Duration,
         transactions: &BTreeSet<Transaction>,
-        locks: u64,
+        lock_count: u64,
     ) -> ControlFlow<()> {
-        let remaining = self.remaining.entry(node).or_insert_with(|| {
-            self.transactions.extend(transactions);
-            self.locks += locks;
-            transactions.clone()
-        });
-        if !remaining.is_subset(transactions) {
-            remaining.retain(|transaction| transactions.contains(transaction));
+        let unresolved_transactions =
+            self.unresolved_transactions.entry(node).or_insert_with(|| {
+                self.transactions.extend(transactions);
+                self.locks += lock_count;
+                transactions.clone()
+            });
+        if !unresolved_transactions.is_subset(transactions) {
+            unresolved_transactions.retain(|transaction| transactions.contains(transaction));
             self.last_release_at = self.last_release_at.max(elapsed);
         }
-        match remaining.is_empty() {
+        match unresolved_transactions.is_empty() {
             true => ControlFlow::Break(()),
             false => ControlFlow::Continue(()),
         }
     }
 
     pub(super) fn report(&self) -> InDoubt {
-        let is_resolved = self.remaining.values().all(BTreeSet::is_empty);
+        let is_resolved = self
+            .unresolved_transactions
+            .values()
+            .all(BTreeSet::is_empty);
         let mut report = InDoubt::default();
         (report.transactions, report.locks) = (self.transactions.len() as u64, self.locks);
         report.ms = is_resolved.then_some(self.last_release_at.as_secs_f64() * 1000.0);

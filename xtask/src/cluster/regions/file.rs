@@ -62,8 +62,8 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Table, String> {
         let tables = SEPARATORS
             .iter()
             .map(|separator| csv_rows(&text, *separator));
-        let aligned = Some(aligned_rows(&text)).filter(|rows| are_pairs(rows));
-        blocks.extend(tables.chain(aligned).find_map(parse_block));
+        let aligned_pairs = Some(aligned_rows(&text)).filter(|rows| are_pairs(rows));
+        blocks.extend(tables.chain(aligned_pairs).find_map(parse_block));
     }
     if blocks.is_empty() {
         return Err(
@@ -290,9 +290,9 @@ fn add_matrix(table: &mut Table, names: &[String], body: &[Row]) -> Result<(), S
         if label.is_empty() {
             return Err(format!("line {line}: the first column names no region"));
         }
-        let known_regions = table.names.len();
+        let known_region_count = table.names.len();
         let from = table.intern(label);
-        if from == known_regions {
+        if from == known_region_count {
             table.row_without_column.get_or_insert((*line, from));
         }
         if seen_regions.contains(&from) {

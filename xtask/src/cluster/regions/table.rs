@@ -90,12 +90,14 @@ impl Table {
     /// Assigns the listed regions to the nodes, or else all regions in the order of the file.
     pub(super) fn place_nodes(
         mut self,
-        list: Option<&str>,
+        node_region_list: Option<&str>,
         has_node_count: bool,
     ) -> Result<Self, String> {
-        self.node_regions = match (list, self.row_without_column) {
-            (Some(list), _) => {
-                let regions = list.split(',').map(|name| self.find("--nodes-at", name));
+        self.node_regions = match (node_region_list, self.row_without_column) {
+            (Some(node_region_list), _) => {
+                let regions = node_region_list
+                    .split(',')
+                    .map(|name| self.find("--nodes-at", name));
                 regions.collect::<Result<_, _>>()?
             }
             // A misspelled row would otherwise become one more node.
@@ -116,13 +118,17 @@ impl Table {
         self.node_regions.len()
     }
 
-    /// The regions of the first `nodes` nodes, followed by those that only `--clients-at` names.
+    /// The regions of the first `node_count` nodes, followed by those that only `--clients-at` names.
     ///
     /// # Errors
     /// A refusal if a round trip to or between the nodes is missing or implausible.
-    pub(crate) fn select(&self, nodes: u16, clients_at: Option<&str>) -> anyhow::Result<Regions> {
+    pub(crate) fn select(
+        &self,
+        node_count: u16,
+        clients_at: Option<&str>,
+    ) -> anyhow::Result<Regions> {
         let (regions, warnings) = self
-            .select_with_warnings(nodes.into(), clients_at)
+            .select_with_warnings(node_count.into(), clients_at)
             .map_err(|error| refusal(format!("{}: {error}", self.source)))?;
         for warning in warnings {
             eshowln!("warning: {}: {warning}", self.source);
@@ -136,7 +142,8 @@ impl Table {
         node_count: usize,
         clients_at: Option<&str>,
     ) -> Result<(Regions, Vec<String>), String> {
-        let Some(mut selected) = self.node_regions.get(..node_count).map(<[_]>::to_vec) else {
+        let Some(mut selected_regions) = self.node_regions.get(..node_count).map(<[_]>::to_vec)
+        else {
             return Err(format!(
                 "{} regions have no place for {node_count} nodes; list one for each node with \
                  --nodes-at, where a region may be repeated",
@@ -144,19 +151,19 @@ impl Table {
             ));
         };
         for word in clients_at.into_iter().flat_map(|list| list.split(',')) {
-            let number = word.trim().trim_start_matches("node").trim();
+            let node_selector = word.trim().trim_start_matches("node").trim();
             let refers_to_nodes =
-                number.eq_ignore_ascii_case("all") || number.parse::<u64>().is_ok();
+                node_selector.eq_ignore_ascii_case("all") || node_selector.parse::<u64>().is_ok();
             match self.find("--clients-at", word) {
-                Ok(region) if !selected.contains(&region) => selected.push(region),
+                Ok(region) if !selected_regions.contains(&region) => selected_regions.push(region),
                 Err(error) if !refers_to_nodes => return Err(error),
                 _ => {}
             }
         }
-        let node_regions = &selected[..node_count];
+        let node_regions = &selected_regions[..node_count];
         let (mut names, mut round_trips, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
-        for (index, &from) in selected.iter().enumerate() {
-            names.push(match selected[..index].contains(&from) {
+        for (index, &from) in selected_regions.iter().enumerate() {
+            names.push(match selected_regions[..index].contains(&from) {
                 true => format!("{} (node {})", self.names[from], index + 1),
                 false => self.names[from].clone(),
             });
@@ -164,7 +171,7 @@ impl Table {
             for (node, &to) in node_regions.iter().enumerate() {
                 let ms = self.round_trip_ms(from, to)?;
                 if ms == 0.0 && from != to && node < index {
-                    warnings.push(self.check_zero(to, from)?);
+                    warnings.push(self.check_zero_round_trip(to, from)?);
                 }
                 row.push(Duration::from_micros((ms * 1_000.0).round() as u64));
             }
@@ -189,17 +196,18 @@ impl Table {
 
     /// A zero means either the same location or "not measured". Returns a warning for the former,
     /// and an error if a third region is at different distances from the two.
-    fn check_zero(&self, a: usize, b: usize) -> Result<String, String> {
+    fn check_zero_round_trip(&self, a: usize, b: usize) -> Result<String, String> {
         let message = format!(
             "the round-trip time between {} and {} is 0 ms",
             self.names[a], self.names[b]
         );
         for third in (0..self.names.len()).filter(|third| ![a, b].contains(third)) {
-            if let (Ok(x), Ok(y)) = (self.round_trip_ms(a, third), self.round_trip_ms(b, third))
-                && disagree(x, y)
+            if let (Ok(a_to_third_ms), Ok(b_to_third_ms)) =
+                (self.round_trip_ms(a, third), self.round_trip_ms(b, third))
+                && disagree(a_to_third_ms, b_to_third_ms)
             {
                 return Err(format!(
-                    "{message}, but {} is {x} and {y} ms from them, so a zero seems to mean \"not \
+                    "{message}, but {} is {a_to_third_ms} and {b_to_third_ms} ms from them, so a zero seems to mean \"not \
                      measured\"; enter the time, or choose other regions with --nodes-at",
                     self.names[third]
                 ));
@@ -219,11 +227,13 @@ impl Table {
             )),
             // Some programs fill the unused half with zeros.
             (Some(ms), None | Some(0.0)) | (None | Some(0.0), Some(ms)) => Ok(ms),
-            (Some(x), Some(y)) if disagree(x, y) => Err(format!(
-                "{from} to {to} is {x} ms, but {to} to {from} is {y} ms; a round trip takes about \
+            (Some(forward_ms), Some(backward_ms)) if disagree(forward_ms, backward_ms) => {
+                Err(format!(
+                    "{from} to {to} is {forward_ms} ms, but {to} to {from} is {backward_ms} ms; a round trip takes about \
                  as long from either end, so correct one of them"
-            )),
-            (Some(x), Some(y)) => Ok(f64::midpoint(x, y)),
+                ))
+            }
+            (Some(forward_ms), Some(backward_ms)) => Ok(f64::midpoint(forward_ms, backward_ms)),
         }
     }
 
@@ -248,6 +258,6 @@ impl Table {
     }
 }
 
-fn disagree(x: f64, y: f64) -> bool {
-    x.max(y) > x.min(y) * ASYMMETRY_FACTOR + ASYMMETRY_MS
+fn disagree(first_ms: f64, second_ms: f64) -> bool {
+    first_ms.max(second_ms) > first_ms.min(second_ms) * ASYMMETRY_FACTOR + ASYMMETRY_MS
 }

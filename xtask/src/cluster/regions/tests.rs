@@ -32,12 +32,12 @@ fn a_matrix_has_names_and_round_trips() {
 
 #[test]
 fn common_file_formats_give_the_same_matrix() {
-    let semicolons = PLAIN_MATRIX.replace(',', ";").replace('.', ",");
+    let semicolon_matrix = PLAIN_MATRIX.replace(',', ";").replace('.', ",");
     let header = ",Paris,São Paulo,Tokyo\n";
     let forms = [
-        format!("\u{feff}{}", semicolons.replace('\n', "\r\n")),
-        format!("sep=;\n{semicolons}"),
-        format!("Round trips, in ms;;;\n;;;\nfrom/to{semicolons};;;\nSource: ping, May\n"),
+        format!("\u{feff}{}", semicolon_matrix.replace('\n', "\r\n")),
+        format!("sep=;\n{semicolon_matrix}"),
+        format!("Round trips, in ms;;;\n;;;\nfrom/to{semicolon_matrix};;;\nSource: ping, May\n"),
         PLAIN_MATRIX.replace(',', "\t"),
         PLAIN_MATRIX.replace("190.5", "\"190,5\""),
         PLAIN_MATRIX.replace("220", "220 ms").replace(',', " , "),
@@ -199,9 +199,10 @@ fn only_the_cells_of_selected_regions_must_be_valid() {
 
 #[test]
 fn zero_between_two_regions_is_an_error_or_a_warning() {
-    let unmeasured = b"Source,America,Gulf,Europe\nAmerica,,0,90\nEurope,91,0,\n";
+    let unmeasured_matrix = b"Source,America,Gulf,Europe\nAmerica,,0,90\nEurope,91,0,\n";
     for (nodes_at, clients_at) in [(None, None), (Some("america"), Some("gulf"))] {
-        let error = select(unmeasured, nodes_at, clients_at).expect_err("Gulf has no location");
+        let error =
+            select(unmeasured_matrix, nodes_at, clients_at).expect_err("Gulf has no location");
         assert!(error.contains("America and Gulf is 0 ms, but"), "{error}");
     }
     let (_, warnings) = select(b"a,b,0\na,c,90\nb,c,91\n", None, None).expect("it is consistent");

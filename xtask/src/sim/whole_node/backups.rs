@@ -105,7 +105,7 @@ pub(super) async fn take_with_source_crash(
         BackupProgress::Copying { node, .. } => drop(source_tx.send(node)),
         _ => {}
     };
-    let kill = async {
+    let kill_source = async {
         let source = source_rx.recv().await?;
         let machine = cluster.config(source).machine;
         cluster
@@ -117,7 +117,7 @@ pub(super) async fn take_with_source_crash(
     let started_at = history.now(cluster);
     let (result, killed_machine) = join(
         timeout(LIVENESS_TIMEOUT, command.run(&operator, on_progress)),
-        kill,
+        kill_source,
     )
     .await;
     let timeout_violation = |_| {

@@ -141,10 +141,10 @@ pub(super) async fn check_restore(
     let to_violation =
         |error: &(dyn std::error::Error + 'static)| violation("backup_restores", explain(error));
     let launcher = &cluster.launcher;
-    let (restored, groups) = match &backup.file {
+    let (restored_cluster, groups) = match &backup.file {
         BackupFile::Log(group, file) => {
             let file = &Backup::verify(file.file()).map_err(|error| to_violation(&error))?;
-            let restored = cluster.start_successor(None, |dir, addresses| {
+            let restored_cluster = cluster.start_successor(None, |dir, addresses| {
                 launcher
                     .create_cluster(
                         Source::Backup(file),
@@ -154,7 +154,10 @@ pub(super) async fn check_restore(
                     )
                     .map_err(|error| to_violation(&error))
             })?;
-            (restored, vec![(*group, Some(file.manifest().index.0))])
+            (
+                restored_cluster,
+                vec![(*group, Some(file.manifest().index.0))],
+            )
         }
         BackupFile::Groups(file) => {
             // As `consensus-node restore` does, take the groups from the file itself.
@@ -163,19 +166,20 @@ pub(super) async fn check_restore(
                 let detail = format!("the backup has groups {:?}", file.groups().keys());
                 return Err(violation("backup_restores", detail));
             }
-            let restored = cluster.start_successor(cluster.hosted_groups, |dir, addresses| {
-                launcher
-                    .create_cluster(
-                        Source::GroupsBackup(&file),
-                        dir,
-                        addresses,
-                        RecoveryOptions::default(),
-                    )
-                    .map_err(|error| to_violation(&error))
-            })?;
+            let restored_cluster =
+                cluster.start_successor(cluster.hosted_groups, |dir, addresses| {
+                    launcher
+                        .create_cluster(
+                            Source::GroupsBackup(&file),
+                            dir,
+                            addresses,
+                            RecoveryOptions::default(),
+                        )
+                        .map_err(|error| to_violation(&error))
+                })?;
             let groups = file.groups().iter();
             let groups = groups.map(|(group, file)| (*group, Some(file.manifest().index.0)));
-            (restored, groups.collect())
+            (restored_cluster, groups.collect())
         }
         BackupFile::Shards(file) => {
             let empty_cluster = cluster.start_successor(None, |dir, addresses| {
@@ -191,7 +195,7 @@ pub(super) async fn check_restore(
         }
     };
     check_successor(
-        &restored,
+        &restored_cluster,
         history,
         &groups,
         &|| backup.interval,

@@ -179,10 +179,10 @@ impl SimulatedClient {
             let started_at = cluster.world.elapsed();
             let result = self.call(session, body, &mut rng).await;
             let elapsed = cluster.world.elapsed() - started_at;
-            let mut tally = cluster.tally.borrow_mut();
+            let mut run_stats = cluster.tally.borrow_mut();
             let response = match result {
                 Ok(result) => {
-                    tally.operations += 1;
+                    run_stats.operations += 1;
                     Answer::Done(result)
                 }
                 Err(error) => {
@@ -193,7 +193,7 @@ impl SimulatedClient {
                     if matches!(error, SessionError::Refused(Refusal::SessionExpired)) {
                         current_session = None;
                     }
-                    tally.unknown_operations += u64::from(error.is_unknown());
+                    run_stats.unknown_operations += u64::from(error.is_unknown());
                     if error.is_unknown() {
                         Answer::Unknown
                     } else {

@@ -84,15 +84,15 @@ pub(super) fn setup_failed(error: impl Error + 'static) -> Violation {
 }
 
 impl Cluster {
-    /// Creates a cluster on machines 1 to `nodes` and starts it.
+    /// Creates a cluster on machines 1 to `node_count` and starts it.
     pub(super) fn bootstrap(
         world: &World,
         launcher: Rc<dyn Launcher>,
-        nodes: u16,
+        node_count: u16,
         settings: &Settings,
         tally: Rc<RefCell<RunStats>>,
     ) -> Result<Rc<Self>, Violation> {
-        let (path, addresses) = new_location(world, 0, nodes);
+        let (path, addresses) = new_location(world, 0, node_count);
         let dir = ClusterDir::open_or_create(&path, &addresses).map_err(setup_failed)?;
         let has_log = launcher.contract() == Contract::ReplicatedLog;
         let cluster = Self {
@@ -101,7 +101,7 @@ impl Cluster {
             has_faults: settings.faults.is_none(),
             has_emulated_links: world.random(1..=3) == 1,
             has_huge_values: has_log && world.random(1..=10) == 1,
-            ..Self::new(world, launcher, (dir, path), nodes, tally)
+            ..Self::new(world, launcher, (dir, path), node_count, tally)
         };
         cluster.tally.borrow_mut().reachable_situations = cluster.reachable_situations();
         cluster.draw_conditions()?;
@@ -162,7 +162,7 @@ impl Cluster {
         world: &World,
         launcher: Rc<dyn Launcher>,
         (dir, path): (ClusterDir, Box<Path>),
-        nodes: u16,
+        node_count: u16,
         tally: Rc<RefCell<RunStats>>,
     ) -> Self {
         Self {
@@ -170,7 +170,7 @@ impl Cluster {
             launcher,
             dir,
             path,
-            initial_members: (1..=nodes).map(NodeId).collect(),
+            initial_members: (1..=node_count).map(NodeId).collect(),
             hosted_groups: None,
             shards: None,
             nodes: RefCell::default(),
@@ -204,15 +204,15 @@ impl Cluster {
         let generation = self.successor_count.get() + 1;
         self.successor_count.set(generation);
         // The same size, because the options may name quorum sizes.
-        let nodes = self.initial_members.len() as u16;
-        let (path, addresses) = new_location(&self.world, generation, nodes);
+        let node_count = self.initial_members.len() as u16;
+        let (path, addresses) = new_location(&self.world, generation, node_count);
         let (launcher, tally) = (Rc::clone(&self.launcher), Rc::clone(&self.tally));
         let dir = create(&path, &addresses)?;
         let cluster = Self {
             hosted_groups,
             shards: self.shards,
             has_faults: self.has_faults,
-            ..Self::new(&self.world, launcher, (dir, path), nodes, tally)
+            ..Self::new(&self.world, launcher, (dir, path), node_count, tally)
         };
         Ok(cluster.start(generation))
     }
@@ -361,8 +361,8 @@ fn machine_id(generation: u16, node: NodeId) -> NodeId {
 }
 
 /// The directory and the addresses of a new cluster.
-fn new_location(world: &World, generation: u16, nodes: u16) -> (Box<Path>, Vec<SocketAddr>) {
+fn new_location(world: &World, generation: u16, node_count: u16) -> (Box<Path>, Vec<SocketAddr>) {
     let address = |node| world.address(machine_id(generation, NodeId(node)));
     let path = world.root().join(format!("cluster-{generation}"));
-    (path.into(), (1..=nodes).map(address).collect())
+    (path.into(), (1..=node_count).map(address).collect())
 }

@@ -36,10 +36,10 @@ pub(super) fn maybe_take_copy(cluster: &Cluster, node: NodeId) {
     if cluster.world.elapsed() >= cluster.faults_end_at.get() || !cluster.one_in(100) {
         return;
     }
-    let copy = old_copy_path(cluster, node);
+    let copy_dir = old_copy_path(cluster, node);
     // A fault may have removed the directory.
-    if !copy.exists() && copy_directory(&cluster.dir.data(node), &copy).is_err() {
-        let _ = fs::remove_dir_all(copy);
+    if !copy_dir.exists() && copy_directory(&cluster.dir.data(node), &copy_dir).is_err() {
+        let _ = fs::remove_dir_all(copy_dir);
     }
 }
 
@@ -61,8 +61,11 @@ async fn start_old_copy(
     node: NodeId,
     witness: NodeId,
 ) -> Result<(), Violation> {
-    let (world, copy) = (&cluster.world, old_copy_path(cluster, node));
-    match (wal::inspect(&copy), wal::inspect(&cluster.dir.data(node))) {
+    let (world, copy_dir) = (&cluster.world, old_copy_path(cluster, node));
+    match (
+        wal::inspect(&copy_dir),
+        wal::inspect(&cluster.dir.data(node)),
+    ) {
         (Ok(old), Ok(current)) if is_older(&old, &current) => {}
         _ => return Ok(()),
     }
@@ -83,7 +86,7 @@ async fn start_old_copy(
             restart(peer).await;
         }
     }
-    expect_stop(cluster, node, &copy, "old_copy_stops").await?;
+    expect_stop(cluster, node, &copy_dir, "old_copy_stops").await?;
     world.start(machine);
     wait_until_ready(cluster).await
 }
@@ -91,26 +94,26 @@ async fn start_old_copy(
 async fn start_clone(cluster: &Rc<Cluster>, node: NodeId) -> Result<(), Violation> {
     // An idle original has no record that the clone lacks.
     sleep(CONNECT_TIME).await;
-    let clone = cluster.path.join("clone");
-    copy_directory(&cluster.dir.data(node), &clone).map_err(setup_failed)?;
-    expect_stop(cluster, node, &clone, "clone_stops").await?;
+    let clone_dir = cluster.path.join("clone");
+    copy_directory(&cluster.dir.data(node), &clone_dir).map_err(setup_failed)?;
+    expect_stop(cluster, node, &clone_dir, "clone_stops").await?;
     wait_until_ready(cluster).await
 }
 
-/// Runs `node` on `copy` until it is marked as a copy. It starts no replica, which would share the
+/// Runs `node` on `copy_dir` until it is marked as a copy. It starts no replica, which would share the
 /// original's database or state on disk.
 async fn expect_stop(
     cluster: &Rc<Cluster>,
     node: NodeId,
-    copy: &Path,
+    copy_dir: &Path,
     property: &'static str,
 ) -> Result<(), Violation> {
     let world = &cluster.world;
     world.note(format_args!(
         "operator: starts node {node} on {}",
-        copy.display()
+        copy_dir.display()
     ));
-    let (shared_cluster, durability) = (Rc::clone(cluster), Durability::fsync(copy));
+    let (shared_cluster, durability) = (Rc::clone(cluster), Durability::fsync(copy_dir));
     world.install(COPY_MACHINE, async move |_| {
         let mut settings = shared_cluster.dir.host_settings(node)?;
         settings.nodes = shared_cluster.addresses();
@@ -120,7 +123,7 @@ async fn expect_stop(
         std::future::pending().await
     });
     let deadline = world.elapsed() + 5 * CONNECT_TIME;
-    while node::check_not_old_copy(copy).is_ok() {
+    while node::check_not_old_copy(copy_dir).is_ok() {
         if world.elapsed() >= deadline {
             return Err(violation(
                 property,
@@ -131,7 +134,7 @@ async fn expect_stop(
     }
     world.crash(COPY_MACHINE).await;
     cluster.count_check(property, 1);
-    fs::remove_dir_all(copy).map_err(setup_failed)
+    fs::remove_dir_all(copy_dir).map_err(setup_failed)
 }
 
 /// Whether `old` is an intact copy of the same disk that lacks a start or a record.

@@ -151,7 +151,7 @@ async fn transact(
         true => (*node, INVALID_WORK.into()),
         false => (*node, work_for_attempt(attempt_index)),
     };
-    let parts: Vec<_> = participants.iter().map(work_of).collect();
+    let work_by_participant: Vec<_> = participants.iter().map(work_of).collect();
     let reported_outcome = None;
     attempts.borrow_mut().push(TransactionAttempt {
         participants,
@@ -161,7 +161,7 @@ async fn transact(
     let transactions = client
         .transactions(*coordinator)
         .with_timeout(TRANSACTION_TIMEOUT);
-    let (transaction, reported_outcome) = match transactions.commit(parts).await {
+    let (transaction, reported_outcome) = match transactions.commit(work_by_participant).await {
         Ok(transaction) => (Some(transaction), Outcome::Commit),
         Err(TransactionError::Aborted { transaction, .. }) => (Some(transaction), Outcome::Abort),
         Err(error) if error.is_unknown() => {
@@ -221,26 +221,26 @@ pub(super) async fn check(cluster: &Cluster) -> Result<(), Violation> {
                 .get(&work_for_attempt(attempt_index))
                 .copied()
         };
-        let commits: Vec<_> = participants.iter().map(commits_at).collect();
+        let commit_counts: Vec<_> = participants.iter().map(commits_at).collect();
         let is_committed = |reported| reported == Outcome::Commit;
         for (property, is_satisfied) in [
             (
                 "exactly_once",
-                commits.iter().all(|count| *count <= Some(1)),
+                commit_counts.iter().all(|count| *count <= Some(1)),
             ),
             (
                 "atomicity",
-                commits.iter().all(|count| *count == commits[0]),
+                commit_counts.iter().all(|count| *count == commit_counts[0]),
             ),
             (
                 "told_is_done",
                 reported_outcome
-                    .is_none_or(|reported| is_committed(reported) == commits[0].is_some()),
+                    .is_none_or(|reported| is_committed(reported) == commit_counts[0].is_some()),
             ),
         ] {
             if !is_satisfied {
                 let detail = format!(
-                    "work {attempt_index} was reported as {reported_outcome:?}, and committed {commits:?} times at {participants:?}"
+                    "work {attempt_index} was reported as {reported_outcome:?}, and committed {commit_counts:?} times at {participants:?}"
                 );
                 return Err(violation(property, detail));
             }

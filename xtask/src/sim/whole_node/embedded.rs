@@ -79,7 +79,7 @@ async fn rejoin_if_algorithm<A: Runnable<Options: Send>>(
     cluster: &Rc<Cluster>,
     node: NodeId,
 ) -> Result<bool, ReplaceError> {
-    let Ok(protocol) = cluster.launcher.options(cluster).downcast::<A::Options>() else {
+    let Ok(protocol_options) = cluster.launcher.options(cluster).downcast::<A::Options>() else {
         return Ok(false);
     };
     let (dir, config) = (cluster.dir_with_current_contacts(), cluster.config(node));
@@ -88,13 +88,14 @@ async fn rejoin_if_algorithm<A: Runnable<Options: Send>>(
     let start = async {
         let joins = match Joins::stored(&dir.data(node), GroupId(0))? {
             Some(_) if cluster.groups().len() > 1 => Joins::New,
-            stored => stored.unwrap_or(config.joins),
+            stored_joins => stored_joins.unwrap_or(config.joins),
         };
         cluster.install(node, NodeConfig { joins, ..config });
         Ok(())
     };
     let options = ChangeOptions::default().with_groups(cluster.groups());
-    dir.rejoin::<A, _>(node, &protocol, &options, start).await?;
+    dir.rejoin::<A, _>(node, &protocol_options, &options, start)
+        .await?;
     cluster.record_situation("ClusterDir::rejoin");
     Ok(true)
 }

@@ -26,10 +26,11 @@ fn get_request(key: u64) -> Bytes {
 
 /// A value that begins with `salt`. The rest depends on all three arguments.
 fn generate_value(key: u64, salt: u8, length: usize) -> Vec<u8> {
-    let byte = |offset| consensus_core::digest(&(key, salt, length, offset)).to_be_bytes()[3];
+    let pattern_byte =
+        |offset| consensus_core::digest(&(key, salt, length, offset)).to_be_bytes()[3];
     let pattern: Vec<_> = [salt]
         .into_iter()
-        .chain((1..PATTERN_BYTES).map(byte))
+        .chain((1..PATTERN_BYTES).map(pattern_byte))
         .collect();
     let mut value = pattern.repeat(length.div_ceil(PATTERN_BYTES));
     value.truncate(length);
@@ -100,8 +101,8 @@ pub(super) async fn write(
         let (target_group, is_burst) = (cluster.pick(&cluster.groups()), cluster.one_in(8));
         let targets = pools.iter().zip(cluster.groups());
         let targets = targets.filter(|(_, group)| is_burst || *group == target_group);
-        let copies = if is_burst { 4 } else { 1 };
-        let targets = targets.flat_map(|target| std::iter::repeat_n(target, copies));
+        let writes_per_group = if is_burst { 4 } else { 1 };
+        let targets = targets.flat_map(|target| std::iter::repeat_n(target, writes_per_group));
         let put = &put;
         join_all(targets.map(|(pool, group)| async move {
             if pool.call(put.clone()).await.is_ok() {

@@ -120,7 +120,7 @@ impl SeedResult {
             Errno::NOSPC,
             Errno::DQUOT,
         ];
-        let is_cause = |limit: &Errno| violation.detail.contains(&limit.to_string());
+        let is_cause = |errno: &Errno| violation.detail.contains(&errno.to_string());
         (violation.property == MACHINE_FAILURE || exhaustion_errors.iter().any(is_cause))
             .then_some(&violation.detail[..])
     }
@@ -156,25 +156,25 @@ pub(super) fn run(
     launcher: &dyn Fn(u16, &mut Chance) -> Rc<dyn Launcher>,
 ) -> SeedResult {
     let mut rng = Chance::new(seed, 0);
-    let drawn_nodes = rng.pick(&[1, 2, 3, 3, 3, 3, 4, 5]).unwrap_or(3);
-    let nodes = settings.nodes.unwrap_or(drawn_nodes);
-    let launcher = launcher(nodes, &mut rng);
+    let drawn_node_count = rng.pick(&[1, 2, 3, 3, 3, 3, 4, 5]).unwrap_or(3);
+    let node_count = settings.nodes.unwrap_or(drawn_node_count);
+    let launcher = launcher(node_count, &mut rng);
     let faults = settings.faults.clone().unwrap_or_else(|| {
         // Swarm testing: a seed with few kinds of faults gets deeper into each.
-        let enabled_quarters = rng.within(1..=4);
+        let fault_odds_in_four = rng.within(1..=4);
         let is_tolerated = |kind: &FaultKind| launcher.tolerates(*kind);
         let tolerated_kinds = fault_kinds().into_iter().filter(is_tolerated);
         tolerated_kinds
-            .filter(|_| rng.one_in(enabled_quarters, 4))
+            .filter(|_| rng.one_in(fault_odds_in_four, 4))
             .collect()
     });
     let is_outside_model = !faults.iter().all(|kind| launcher.tolerates(*kind));
     let configuration = format!("{} faults {faults:?}", launcher.describe());
-    let tally = Rc::<RefCell<RunStats>>::default();
+    let run_stats = Rc::<RefCell<RunStats>>::default();
     let scenario = {
-        let (settings, tally) = (settings.clone(), Rc::clone(&tally));
+        let (settings, run_stats) = (settings.clone(), Rc::clone(&run_stats));
         async move |world: World| {
-            let cluster = Cluster::bootstrap(&world, launcher, nodes, &settings, tally)?;
+            let cluster = Cluster::bootstrap(&world, launcher, node_count, &settings, run_stats)?;
             let result = run_scenario(&cluster, &settings, &faults).await;
             // What a node has reported is the cause rather than the consequence.
             cluster
@@ -191,31 +191,31 @@ pub(super) fn run(
         .result
         .unwrap_or_else(|failure| Err(violation_of(&failure, run.events > 0)))
         .err();
-    let (expected, violation) = match violation {
+    let (expected_violation, violation) = match violation {
         Some(violation) if is_outside_model && is_atomicity_violation(&violation) => {
             (Some(violation), None)
         }
         violation => (None, violation),
     };
-    let tally = tally.take();
-    let situations = tally.situations();
+    let run_stats = run_stats.take();
+    let situations = run_stats.situations();
     let outcome = sim::Outcome {
         seed,
-        nodes: nodes.into(),
+        nodes: node_count.into(),
         drawn: configuration,
         events: run.events,
         trace_hash: run.digest,
-        operations: tally.operations,
-        unknown: tally.unknown_operations,
+        operations: run_stats.operations,
+        unknown: run_stats.unknown_operations,
         faults: run.faults,
-        checks: tally.checks,
+        checks: run_stats.checks,
         violation,
-        expected,
+        expected: expected_violation,
         ..sim::Outcome::default()
     };
     SeedResult {
         outcome,
-        procedures: tally.procedures,
+        procedures: run_stats.procedures,
         situations,
         elapsed: run.elapsed,
         trace: run.trace,

@@ -291,14 +291,14 @@ impl<'a> Operator<'a> {
             .members()
             .into_iter()
             .for_each(|member| cluster.write_config(member));
-        let command = || {
+        let new_rejoin = || {
             let mut rejoin = Rejoin::new(&file, Config::read(&file)?, &cluster.path);
             // A simulated host numbers its groups from 0, to cover that special group too.
             rejoin.groups = cluster.groups();
             anyhow::Ok(rejoin)
         };
         let readmit = async |_| {
-            let mut rejoin = command()?;
+            let mut rejoin = new_rejoin()?;
             cluster.launcher.verify(cluster, &mut rejoin);
             rejoin.readmit(&|_| {}).await
         };
@@ -314,7 +314,7 @@ impl<'a> Operator<'a> {
                 ..cluster.config(node)
             },
         );
-        self.retry_until_success("promote", async |_| command()?.promote().await)
+        self.retry_until_success("promote", async |_| new_rejoin()?.promote().await)
             .await?;
         cluster.count_procedure("rejoin");
         Ok(())
@@ -394,7 +394,7 @@ impl<'a> Operator<'a> {
                 .with_extension("toml.begun")
                 .exists()
         };
-        let Some((&node, &newest)) = created_nodes
+        let Some((&node, &newest_created)) = created_nodes
             .iter()
             .find(is_added)
             .zip(created_nodes.last())
@@ -404,7 +404,7 @@ impl<'a> Operator<'a> {
                 "`members --add` has created no node",
             ));
         };
-        self.newest_node = newest;
+        self.newest_node = newest_created;
         cluster.install(node, config);
         cluster.record_situation("members --add");
         self.change_membership("promote", Change::Promote(node))
@@ -503,14 +503,15 @@ impl<'a> Operator<'a> {
             Duration::from_secs(cluster.random(1..=3)),
         );
         let authority = ClusterCa::load(&cluster.path).map_err(setup_failed)?;
-        let issued = authority.issue_between(
+        let issued_identity = authority.issue_between(
             Role::Node(node),
             now - Duration::from_secs(3600),
             now + validity,
         );
         let name = format!("short-lived-{}", cluster.world.elapsed().as_millis());
         let file = |extension| cluster.path.join(format!("{name}.{extension}"));
-        let save_result = issued.and_then(|issued| issued.save(&file("pem"), &file("key")));
+        let save_result = issued_identity
+            .and_then(|issued_identity| issued_identity.save(&file("pem"), &file("key")));
         save_result.map_err(setup_failed)?;
         let edit = ConfigEdit {
             identity: Some(&name),

@@ -110,11 +110,11 @@ pub(super) async fn run(
         backup = run_fault_phase(operator, settings.operations / 4)
             .await?
             .or(backup);
-        let tally = cluster.tally.borrow();
+        let run_stats = cluster.tally.borrow();
         let lacks_procedures = is_log
             && !maintenance_faults.is_empty()
-            && tally.membership_procedures() < DEEP_PROCEDURES;
-        if tally.operations >= DEEP_OPERATIONS && !lacks_procedures {
+            && run_stats.membership_procedures() < DEEP_PROCEDURES;
+        if run_stats.operations >= DEEP_OPERATIONS && !lacks_procedures {
             break;
         }
     }

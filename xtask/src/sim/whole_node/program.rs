@@ -80,13 +80,14 @@ pub(crate) trait Launcher {
 
 type CreateClusterResult = Result<ClusterDir, RecoveryError>;
 
-/// Draws the options of a cluster of `nodes`. `adjust` applies those of the command line.
+/// Draws the options of a cluster of `node_count`. `adjust` applies those of the command line.
 pub(crate) fn launcher<A: Runnable>(
-    nodes: u16,
+    node_count: u16,
     rng: &mut Chance,
     adjust: impl Fn(&mut A::Options) + 'static,
 ) -> Rc<dyn Launcher> {
-    let members = Members::new((1..=nodes).map(NodeId)).expect("the flag allows 1 to 15 nodes");
+    let members =
+        Members::new((1..=node_count).map(NodeId)).expect("the flag allows 1 to 15 nodes");
     let mut options = A::draw(&members, &mut |range| rng.within(range));
     adjust(&mut options);
     let (application, starter) = starter::draw(rng);
@@ -109,9 +110,9 @@ fn draw_runtime_options(cluster: &Cluster, options: &mut runtime::Options) {
 }
 
 fn draw_transport_limits(cluster: &Cluster, limits: &mut net_quic::Limits) {
-    let (age, rate) = (limits.connection_age, limits.snapshot_bytes_per_second);
-    limits.connection_age = cluster.pick(&[Duration::from_secs(4), age, age]);
-    limits.snapshot_bytes_per_second = cluster.pick(&[256 << 10, rate]);
+    let (default_age, default_rate) = (limits.connection_age, limits.snapshot_bytes_per_second);
+    limits.connection_age = cluster.pick(&[Duration::from_secs(4), default_age, default_age]);
+    limits.snapshot_bytes_per_second = cluster.pick(&[256 << 10, default_rate]);
     limits.handshakes_unvalidated = cluster.pick(&[0, limits.handshakes_unvalidated]);
     limits.queue_bytes = cluster.pick(&[256 << 10, limits.queue_bytes]);
 }
@@ -321,8 +322,8 @@ impl<A: Runnable> NodeProgram<A> {
         let (mut poll_timer, mut scraper) = (interval(POLL_INTERVAL), Scraper::default());
         loop {
             let signal = tokio::select! {
-                (stopped, ..) = select_all(replicas.iter_mut().map(|replica| replica.wait())) => {
-                    stopped?;
+                (exit_result, ..) = select_all(replicas.iter_mut().map(|replica| replica.wait())) => {
+                    exit_result?;
                     return Err("a replica has stopped by itself".into());
                 }
                 () = process.terminated() => break,
@@ -452,9 +453,11 @@ impl<A: Runnable> Launcher for NodeProgram<A> {
         (self.adjust)(&mut options);
         // Explicit quorum sizes stay as they are when members are added or removed. A cluster with
         // shards keeps its size.
-        let size = cluster.initial_members.len() as u16;
-        let mut sizes = cluster.shards.map_or(1..=MEMBERS_MAX, |_| size..=size);
-        sizes.all(|count| {
+        let member_count = cluster.initial_members.len() as u16;
+        let mut member_counts = cluster
+            .shards
+            .map_or(1..=MEMBERS_MAX, |_| member_count..=member_count);
+        member_counts.all(|count| {
             let members = Members::new((1..=count).map(NodeId));
             let quorum_size = members.map(|members| A::needed(&options, &members));
             quorum_size

@@ -28,7 +28,7 @@ struct GroupHistory {
     leaders: BTreeMap<Epoch, NodeId>,
     /// The epochs whose task is running.
     running_epochs: BTreeSet<Epoch>,
-    comparisons: u64,
+    comparison_count: u64,
     violation: Option<Violation>,
 }
 
@@ -97,7 +97,7 @@ impl StateMachine for Store {
             .entry(index)
             .or_insert(entry.clone())
             .clone();
-        history.comparisons += 1;
+        history.comparison_count += 1;
         let last_applied = std::mem::replace(&mut state.applied, index);
         if self
             .file
@@ -369,8 +369,8 @@ impl ReplicaStores {
             );
             return Err(violation("equal_replicas", detail));
         }
-        if history.comparisons > 0 {
-            cluster.count_check("equal_replicas", history.comparisons);
+        if history.comparison_count > 0 {
+            cluster.count_check("equal_replicas", history.comparison_count);
             cluster.count_check("one_leader_task", history.leaders.len() as u64);
         }
         Ok(())

@@ -32,15 +32,15 @@ pub(super) fn observe(
     status: &Status,
     applied: u64,
 ) {
-    let (expected, now) = (&cluster.expected_readiness, cluster.world.elapsed());
-    expected
+    let (expectation, now) = (&cluster.expected_readiness, cluster.world.elapsed());
+    expectation
         .highest_applied
-        .set(expected.highest_applied.get().max(applied));
+        .set(expectation.highest_applied.get().max(applied));
     let check = |property, detail| match is_ready {
         true => cluster.report_violation(property, format!("node {node} is ready, but {detail}")),
         false => cluster.count_check(property, 1),
     };
-    if let Some((lagging_node, target_index)) = expected.catch_up_target.get()
+    if let Some((lagging_node, target_index)) = expectation.catch_up_target.get()
         && lagging_node == node
         && applied < target_index
     {
@@ -49,11 +49,11 @@ pub(super) fn observe(
             format!("has applied {applied} of {target_index} entries"),
         );
     }
-    if let Some((slow_node, durable_lsn, pending_since)) = expected.slow_disk.get()
+    if let Some((slow_node, durable_lsn, pending_since)) = expectation.slow_disk.get()
         && slow_node == node
     {
         if status.durable != durable_lsn || status.durable == status.last {
-            expected.slow_disk.set(Some((node, status.durable, now)));
+            expectation.slow_disk.set(Some((node, status.durable, now)));
         } else if now - pending_since > HUNG_DISK_TIMEOUT {
             check(
                 "unready_with_hung_disk",
@@ -68,7 +68,7 @@ pub(super) async fn maybe_impair_follower(cluster: &Cluster) -> Result<(), Viola
     if cluster.launcher.contract() != Contract::ReplicatedLog || !cluster.can_lose_one_node() {
         return Ok(());
     }
-    let (world, expected) = (&cluster.world, &cluster.expected_readiness);
+    let (world, expectation) = (&cluster.world, &cluster.expected_readiness);
     let mut followers = cluster.members();
     followers.retain(|node| world.leader() != Some(cluster.config(*node).machine));
     let node = cluster.pick(&followers);
@@ -77,9 +77,9 @@ pub(super) async fn maybe_impair_follower(cluster: &Cluster) -> Result<(), Viola
         0 | 1 => {
             world.stop(machine).await;
             write_unused_key(cluster).await?;
-            expected
+            expectation
                 .catch_up_target
-                .set(Some((node, expected.highest_applied.get())));
+                .set(Some((node, expectation.highest_applied.get())));
             // Every node that could become the leader learns that these entries are committed.
             sleep(Duration::from_secs(1)).await;
             let (mean, jitter) = (Duration::from_millis(20), Duration::ZERO);
@@ -94,11 +94,11 @@ pub(super) async fn maybe_impair_follower(cluster: &Cluster) -> Result<(), Viola
             ));
             // Only after a write does anything wait for the disk.
             if write_unused_key(cluster).await? {
-                expected
+                expectation
                     .slow_disk
                     .set(Some((node, Lsn::ZERO, world.elapsed())));
                 sleep(HUNG_DISK_TIMEOUT + Duration::from_secs(1)).await;
-                expected.slow_disk.set(None);
+                expectation.slow_disk.set(None);
             }
             // The sync in flight would outlast the fault.
             world.crash(machine).await;
@@ -108,7 +108,7 @@ pub(super) async fn maybe_impair_follower(cluster: &Cluster) -> Result<(), Viola
     }
     world.heal();
     wait_until_ready(cluster).await?;
-    expected.catch_up_target.set(None);
+    expectation.catch_up_target.set(None);
     Ok(())
 }
 
