@@ -164,8 +164,8 @@ fn an_unreported_job_reruns_at_the_next_leader_with_the_same_id() {
     let _cluster_guard = lock_cluster();
     let queue = Processes::start(example("raft", "job_queue"), "failover", 3);
     let temp = TempDir::new().unwrap();
-    let log = temp.path().join("log");
-    let job_log = log.display();
+    let log_path = temp.path().join("log");
+    let job_log = log_path.display();
     let killing_job =
         format!("echo $JOB $EPOCH >> {job_log}; [ $(wc -l < {job_log}) -gt 1 ] || kill -9 $PPID");
     queue.ask(&["add", &killing_job]).unwrap();
@@ -173,24 +173,27 @@ fn an_unreported_job_reruns_at_the_next_leader_with_the_same_id() {
         .ask(&["add", &format!("echo $JOB $EPOCH >> {job_log}")])
         .unwrap();
     wait_until_empty(&queue);
-    let log_contents = fs::read_to_string(&log).unwrap();
+    let log_contents = fs::read_to_string(&log_path).unwrap();
     let runs = log_contents
         .lines()
         .map(|line| line.split_once(' ').unwrap());
     let runs = runs.map(|(job, epoch)| (job, epoch.parse::<u64>().unwrap()));
     let runs: Vec<_> = runs.collect();
     // On a busy machine there may be more leaders, each of which may repeat a job.
-    let (first, second) = (runs[0], runs[1]);
-    assert_eq!((first.0, second.0), ("1", "1"));
+    let (first_run, second_run) = (runs[0], runs[1]);
+    assert_eq!((first_run.0, second_run.0), ("1", "1"));
     assert!(runs.iter().any(|(job, _)| *job == "2"), "{runs:?}");
-    assert!(first.1 < second.1, "a new leader has a higher epoch");
+    assert!(
+        first_run.1 < second_run.1,
+        "a new leader has a higher epoch"
+    );
     assert!(NODES.iter().any(|node| queue.has_ended(*node)));
 }
 
 /// A single-node queue whose output is closed, as after its terminal was closed, and whose input
 /// never ends. Also returns a file for its jobs to write.
 fn start_single_node_queue(temp: &TempDir) -> (Processes, PathBuf) {
-    let (dir, log) = (temp.path().join("cluster"), temp.path().join("log"));
+    let (dir, log_path) = (temp.path().join("cluster"), temp.path().join("log"));
     let queue = Processes::new(example("raft", "job_queue"), dir, 1);
     let (reader, writer) = pipe().unwrap();
     drop(reader);
@@ -200,15 +203,15 @@ fn start_single_node_queue(temp: &TempDir) -> (Processes, PathBuf) {
         .stdout(writer.try_clone().unwrap())
         .stderr(writer);
     queue.run_as(NODES[0], node_command);
-    (queue, log)
+    (queue, log_path)
 }
 
 #[test]
 fn a_job_that_fails_or_is_killed_runs_again_also_when_its_node_can_print_nothing() {
     let _cluster_guard = lock_cluster();
     let temp = TempDir::new().unwrap();
-    let (queue, log) = start_single_node_queue(&temp);
-    let job_log = log.display();
+    let (queue, log_path) = start_single_node_queue(&temp);
+    let job_log = log_path.display();
     for failure_command in ["exit 1", "kill -9 $$"] {
         let job = format!(
             "echo $JOB >> {job_log}; [ $(grep -c $JOB {job_log}) -gt 1 ] || {failure_command}"
@@ -216,7 +219,7 @@ fn a_job_that_fails_or_is_killed_runs_again_also_when_its_node_can_print_nothing
         queue.ask(&["add", &job]).unwrap();
     }
     wait_until_empty(&queue);
-    assert_eq!(fs::read_to_string(&log).unwrap(), "1\n1\n2\n2\n");
+    assert_eq!(fs::read_to_string(&log_path).unwrap(), "1\n1\n2\n2\n");
     assert!(!queue.has_ended(NODES[0]));
 }
 
@@ -224,14 +227,14 @@ fn a_job_that_fails_or_is_killed_runs_again_also_when_its_node_can_print_nothing
 fn jobs_that_read_stdin_or_are_dropped_do_not_block_the_queue() {
     let _cluster_guard = lock_cluster();
     let temp = TempDir::new().unwrap();
-    let (queue, log) = start_single_node_queue(&temp);
-    let last_job = format!("echo $JOB >> {}", log.display());
+    let (queue, log_path) = start_single_node_queue(&temp);
+    let last_job = format!("echo $JOB >> {}", log_path.display());
     for job in ["cat", "false", last_job.as_str()] {
         queue.ask(&["add", job]).unwrap();
     }
     assert_eq!(queue.ask(&["drop", "2"]), Ok("2 false".into()));
     wait_until_empty(&queue);
-    assert_eq!(fs::read_to_string(&log).unwrap(), "3\n");
+    assert_eq!(fs::read_to_string(&log_path).unwrap(), "3\n");
 }
 
 /// Jobs added after the backup are not in the restored state, but receivers have seen their
@@ -240,14 +243,14 @@ fn jobs_that_read_stdin_or_are_dropped_do_not_block_the_queue() {
 fn job_ids_after_a_raise_exceed_those_of_earlier_clusters() {
     let _cluster_guard = lock_cluster();
     let temp = TempDir::new().unwrap();
-    let (queue, log) = start_single_node_queue(&temp);
+    let (queue, log_path) = start_single_node_queue(&temp);
     queue.ask(&["add", "true"]).unwrap();
     assert_eq!(queue.ask(&["raise"]), Ok(String::new()));
-    let job = format!("echo $JOB >> {}", log.display());
+    let job = format!("echo $JOB >> {}", log_path.display());
     queue.ask(&["add", &job]).unwrap();
     wait_until_empty(&queue);
-    let number = fs::read_to_string(&log).unwrap();
-    assert!(number.trim().parse::<u64>().unwrap() > 1_000_000_000);
+    let logged_job_id = fs::read_to_string(&log_path).unwrap();
+    assert!(logged_job_id.trim().parse::<u64>().unwrap() > 1_000_000_000);
 }
 
 /// Sends a request that ends too early, and waits until the server has closed the connection.
@@ -295,22 +298,25 @@ fn a_store_responds_over_http_at_every_node_while_others_are_killed() {
     let dir = temp.path().join("cluster");
     let store = Processes::new(example("raft", "http_store"), dir, 3);
     let addresses: [SocketAddr; 3] = free_addresses(3).try_into().unwrap();
-    let run = |node_index: usize| {
+    let start_node = |node_index: usize| {
         let node = NODES[node_index].to_string();
         let command = store.command(&["run", &node, &addresses[node_index].to_string()]);
         store.run_as(NODES[node_index], command);
     };
-    (0..3).for_each(run);
+    (0..3).for_each(start_node);
     assert_eq!(request_with_retry(addresses[0], "GET", "").0, 404);
     for killed_index in 0..3 {
-        let (other, value) = (
+        let (other_address, value) = (
             addresses[(killed_index + 1) % 3],
             format!("hello {killed_index}"),
         );
-        assert_eq!(request_with_retry(other, "PUT", &value).0, 204);
+        assert_eq!(request_with_retry(other_address, "PUT", &value).0, 204);
         store.kill(NODES[killed_index]);
-        assert_eq!(request_with_retry(other, "GET", ""), (200, value.clone()));
-        run(killed_index);
+        assert_eq!(
+            request_with_retry(other_address, "GET", ""),
+            (200, value.clone())
+        );
+        start_node(killed_index);
         assert_eq!(
             request_with_retry(addresses[killed_index], "GET", ""),
             (200, value)
@@ -329,8 +335,11 @@ fn a_store_responds_over_http_at_every_node_while_others_are_killed() {
             "PUT /greeting HTTP/1.1\r\nhost: store\r\ncontent-length: 5000\r\n\r\n{partial_body}"
         ),
     );
-    let oversized = "x".repeat(1_000_001);
-    assert_eq!(request_with_retry(addresses[0], "PUT", &oversized).0, 400);
+    let oversized_body = "x".repeat(1_000_001);
+    assert_eq!(
+        request_with_retry(addresses[0], "PUT", &oversized_body).0,
+        400
+    );
     let huge_length_request =
         "GET /greeting HTTP/1.1\r\nhost: store\r\ncontent-length: 1000000000000000000\r\n\r\n";
     send_truncated_request(addresses[0], huge_length_request);
@@ -340,8 +349,8 @@ fn a_store_responds_over_http_at_every_node_while_others_are_killed() {
     );
 
     // A client that knows the present version gets the next one.
-    let changes = http_get(addresses[1], "/greeting?after=0");
-    let (_, version) = changes.split_once("\r\nversion: ").unwrap();
+    let changes_response = http_get(addresses[1], "/greeting?after=0");
+    let (_, version) = changes_response.split_once("\r\nversion: ").unwrap();
     let target = format!("/greeting?after={}", version.lines().next().unwrap());
     let long_poll = std::thread::spawn(move || http_get(addresses[1], &target));
     assert_eq!(request_with_retry(addresses[2], "PUT", "next").0, 204);
@@ -383,8 +392,8 @@ fn a_store_completes_requests_in_flight_on_sigterm() {
 }
 
 /// Repeats a client command until its output is accepted.
-fn run_client_until(store: &Processes, words: &[&str], accept: impl Fn(&str) -> bool) -> String {
-    block_retrying(Duration::from_secs(120), || match store.ask(words) {
+fn run_client_until(store: &Processes, args: &[&str], accept: impl Fn(&str) -> bool) -> String {
+    block_retrying(Duration::from_secs(120), || match store.ask(args) {
         Ok(output) if accept(&output) => Ok(output),
         other => Err(other),
     })
@@ -398,10 +407,12 @@ fn a_store_over_tcp_survives_kills_and_a_lagging_node_catches_up_by_snapshot() {
     let store = Processes::new(example("raft", "over_tcp"), dir.clone(), 3);
     store.ask(&["init"]).unwrap();
     assert!(store.ask(&["init"]).is_err(), "a cluster is created once");
-    let run_client = |words: &[&str]| run_client_until(&store, words, |_| true);
-    let status = |node: &str, name: &str| -> u64 {
-        let status = run_client(&["status", node]);
-        let value = status.lines().find_map(|line| line.strip_prefix(name));
+    let run_client = |args: &[&str]| run_client_until(&store, args, |_| true);
+    let status_field = |node: &str, name: &str| -> u64 {
+        let status_output = run_client(&["status", node]);
+        let value = status_output
+            .lines()
+            .find_map(|line| line.strip_prefix(name));
         value.unwrap().trim().parse().unwrap()
     };
     NODES.iter().for_each(|node| store.run(*node));
@@ -417,7 +428,7 @@ fn a_store_over_tcp_survives_kills_and_a_lagging_node_catches_up_by_snapshot() {
         run_client(&["put", "large", &large_value]);
         if ["1", "2"]
             .iter()
-            .all(|node| status(node, "compacted") >= missed_index)
+            .all(|node| status_field(node, "compacted") >= missed_index)
         {
             break;
         }
@@ -425,7 +436,7 @@ fn a_store_over_tcp_survives_kills_and_a_lagging_node_catches_up_by_snapshot() {
     }
     store.run(NODES[2]);
     run_client_until(&store, &["peek", "3", "missed"], |value| value == "2");
-    assert!(status("3", "snapshots_received") > 0);
+    assert!(status_field("3", "snapshots_received") > 0);
 
     // Node 3 restarts from the snapshot that it received, without any peer.
     NODES.iter().for_each(|node| store.kill(*node));

@@ -130,9 +130,9 @@ impl Algorithm for ThreePhase {
     }
 
     fn unresolved(&self) -> Option<Unresolved> {
-        let unconfirmed = self.coordinator.oldest_unacknowledged_at();
+        let oldest_unacknowledged_at = self.coordinator.oldest_unacknowledged_at();
         let unresolved = self.participant.unresolved();
-        Some(unresolved.with_unconfirmed(unconfirmed))
+        Some(unresolved.with_unconfirmed(oldest_unacknowledged_at))
     }
 
     fn leader(&self) -> Option<NodeId> {

@@ -119,8 +119,8 @@ impl Coordinator {
 
     /// Marks the recovered unacknowledged decisions as pending since `now`, the startup time.
     pub(crate) fn mark_unconfirmed(&mut self, now: Time) {
-        for live in self.live.values_mut() {
-            if let Phase::Decided { decided_at, .. } = &mut live.phase {
+        for live_transaction in self.live.values_mut() {
+            if let Phase::Decided { decided_at, .. } = &mut live_transaction.phase {
                 **decided_at = now;
             }
         }
@@ -128,12 +128,14 @@ impl Coordinator {
 
     /// When the oldest decision that a participant has not acknowledged was made.
     pub(crate) fn oldest_unacknowledged_at(&self) -> Option<Time> {
-        self.live.values().find_map(|live| match &live.phase {
-            Phase::Decided { decided_at, .. } => Some(**decided_at),
-            Phase::AwaitingBoots { .. }
-            | Phase::CollectingVotes { .. }
-            | Phase::PreCommitting { .. } => None,
-        })
+        self.live
+            .values()
+            .find_map(|live_transaction| match &live_transaction.phase {
+                Phase::Decided { decided_at, .. } => Some(**decided_at),
+                Phase::AwaitingBoots { .. }
+                | Phase::CollectingVotes { .. }
+                | Phase::PreCommitting { .. } => None,
+            })
     }
 
     fn remember_outcome(
@@ -170,7 +172,7 @@ impl ThreePhase {
                 effects.send_early(*node, Message::Greet {}, Early::Authority(Lsn::ZERO));
             }
         }
-        let live = LiveTransaction {
+        let live_transaction = LiveTransaction {
             participants,
             phase: Phase::AwaitingBoots {
                 work: work.into_iter().collect(),
@@ -179,7 +181,7 @@ impl ThreePhase {
             timeout_count: 0,
             record: OldestRecord::NONE,
         };
-        self.coordinator.live.insert(transaction, live);
+        self.coordinator.live.insert(transaction, live_transaction);
         // The transaction ID is unique without a record: it contains the boot number, which was
         // durable before startup.
         effects.emit_early(
@@ -213,9 +215,11 @@ impl ThreePhase {
 
     /// Resumes the transactions that wait for incarnations, after a node has been heard from.
     pub(crate) fn resume_awaiting_boots(&mut self, effects: &mut Effects<Self>) {
-        let live = self.coordinator.live.iter();
-        let awaiting_boots: Vec<_> = live
-            .filter(|(_, live)| matches!(live.phase, Phase::AwaitingBoots { .. }))
+        let live_transactions = self.coordinator.live.iter();
+        let awaiting_boots: Vec<_> = live_transactions
+            .filter(|(_, live_transaction)| {
+                matches!(live_transaction.phase, Phase::AwaitingBoots { .. })
+            })
             .map(|(transaction, _)| *transaction)
             .collect();
         for transaction in awaiting_boots {
@@ -226,20 +230,20 @@ impl ThreePhase {
     /// Sends `CanCommit` once all participants are reachable and their incarnations are known.
     fn send_can_commit(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
         let oldest_live = self.coordinator.oldest_live();
-        let Some(live) = self.coordinator.live.get_mut(&transaction) else {
+        let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        let Phase::AwaitingBoots { work } = &mut live.phase else {
+        let Phase::AwaitingBoots { work } = &mut live_transaction.phase else {
             return;
         };
         // While one participant is down, the others would do their work and hold locks for nothing.
         let is_unreachable = |node: &NodeId| self.unreachable.contains(node);
-        if live.participants.iter().any(is_unreachable) {
+        if live_transaction.participants.iter().any(is_unreachable) {
             return;
         }
         let boots = &self.known_boots;
         let with_boot = |node: &NodeId| Some((*node, *boots.get(node)?));
-        let Some(participants) = live
+        let Some(participants) = live_transaction
             .participants
             .iter()
             .map(with_boot)
@@ -248,7 +252,7 @@ impl ThreePhase {
             return;
         };
         let work = core::mem::take(work);
-        live.phase = Phase::CollectingVotes {
+        live_transaction.phase = Phase::CollectingVotes {
             yes: NodeSet::default(),
         };
         let participant_lists = core::iter::repeat_n(participants, work.len());
@@ -272,18 +276,19 @@ impl ThreePhase {
         reason: Bytes,
         effects: &mut Effects<Self>,
     ) {
-        let Some(live) = self.coordinator.live.get_mut(&transaction) else {
+        let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        let Phase::CollectingVotes { yes: votes } = &mut live.phase else {
+        let Phase::CollectingVotes { yes: yes_voters } = &mut live_transaction.phase else {
             return;
         };
-        if !live.participants.contains(&from) {
+        if !live_transaction.participants.contains(&from) {
             self.counters.refused.foreign_transactions += 1;
         } else if !yes {
             let reason = AbortReason::VotedNo { node: from, reason };
             self.decide(transaction, Outcome::Abort, reason, effects);
-        } else if votes.insert(from) && votes.len() == live.participants.len() {
+        } else if yes_voters.insert(from) && yes_voters.len() == live_transaction.participants.len()
+        {
             self.pre_commit(transaction, effects);
         }
     }
@@ -292,14 +297,14 @@ impl ThreePhase {
 // Second phase.
 impl ThreePhase {
     fn pre_commit(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
-        let Some(live) = self.coordinator.live.get_mut(&transaction) else {
+        let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        live.phase = Phase::PreCommitting {
+        live_transaction.phase = Phase::PreCommitting {
             acked_by: NodeSet::default(),
             is_deposed: false,
         };
-        live.timeout_count = 0;
+        live_transaction.timeout_count = 0;
         self.send_phase_message(transaction, effects);
     }
 
@@ -310,18 +315,18 @@ impl ThreePhase {
         transaction: Transaction,
         effects: &mut Effects<Self>,
     ) {
-        let Some(live) = self.coordinator.live.get_mut(&transaction) else {
+        let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        let participant_count = live.participants.len();
+        let participant_count = live_transaction.participants.len();
         let Phase::PreCommitting {
             acked_by,
             is_deposed,
-        } = &mut live.phase
+        } = &mut live_transaction.phase
         else {
             return;
         };
-        if live.participants.contains(&from) {
+        if live_transaction.participants.contains(&from) {
             acked_by.insert(from);
         }
         // A quorum of acknowledgements is valid even if another node has been elected since. In
@@ -339,8 +344,8 @@ impl ThreePhase {
     /// coordinator leaves the decision to the election. Before it has all votes, it aborts
     /// immediately, which is always safe.
     pub(crate) fn depose(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
-        let live = self.coordinator.live.get_mut(&transaction);
-        match live.map(|live| &mut live.phase) {
+        let live_transaction = self.coordinator.live.get_mut(&transaction);
+        match live_transaction.map(|live_transaction| &mut live_transaction.phase) {
             Some(Phase::AwaitingBoots { .. } | Phase::CollectingVotes { .. }) => {
                 self.decide(transaction, Outcome::Abort, AbortReason::Recovery, effects);
             }
@@ -359,31 +364,31 @@ impl ThreePhase {
         reason: AbortReason,
         effects: &mut Effects<Self>,
     ) {
-        let Some(live) = self.coordinator.live.get_mut(&transaction) else {
+        let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
         // If no participant has been asked to vote, none needs the outcome.
-        let has_sent_can_commit = !matches!(live.phase, Phase::AwaitingBoots { .. });
-        let recipients = live
+        let has_sent_can_commit = !matches!(live_transaction.phase, Phase::AwaitingBoots { .. });
+        let recipients = live_transaction
             .participants
             .iter()
             .copied()
             .filter(|_| has_sent_can_commit);
-        live.phase = Phase::Decided {
+        live_transaction.phase = Phase::Decided {
             outcome,
             reason: reason.clone(),
             unacknowledged: recipients.collect(),
             decided_at: self.now,
         };
-        live.timeout_count = 0;
+        live_transaction.timeout_count = 0;
         if outcome == Outcome::Commit {
-            let participants = live.participants.clone();
-            live.record = OldestRecord::new(effects.persist(Record::Committed {
+            let participants = live_transaction.participants.clone();
+            live_transaction.record = OldestRecord::new(effects.persist(Record::Committed {
                 transaction,
                 participants,
             }));
         }
-        for token in core::mem::take(&mut live.waiters) {
+        for token in core::mem::take(&mut live_transaction.waiters) {
             let reason = reason.clone();
             effects.emit(Event::Ended {
                 token,
@@ -406,8 +411,10 @@ impl ThreePhase {
         transaction: Transaction,
         effects: &mut Effects<Self>,
     ) {
-        let live = self.coordinator.live.get_mut(&transaction);
-        if let Some(Phase::Decided { unacknowledged, .. }) = live.map(|live| &mut live.phase) {
+        let live_transaction = self.coordinator.live.get_mut(&transaction);
+        if let Some(Phase::Decided { unacknowledged, .. }) =
+            live_transaction.map(|live_transaction| &mut live_transaction.phase)
+        {
             unacknowledged.remove(&from);
             if unacknowledged.is_empty() {
                 self.finish_transaction(transaction, effects);
@@ -416,13 +423,13 @@ impl ThreePhase {
     }
 
     fn finish_transaction(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
-        let Some(live) = self.coordinator.live.remove(&transaction) else {
+        let Some(live_transaction) = self.coordinator.live.remove(&transaction) else {
             return;
         };
         effects.cancel_timer(Timer::Coordinator(transaction));
         if let Phase::Decided {
             outcome, reason, ..
-        } = live.phase
+        } = live_transaction.phase
         {
             if outcome == Outcome::Commit {
                 effects.persist_lazily(Record::End { transaction });
@@ -440,19 +447,19 @@ impl ThreePhase {
         transaction: Transaction,
         effects: &mut Effects<Self>,
     ) {
-        let Some(live) = self.coordinator.live.get_mut(&transaction) else {
+        let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        live.timeout_count += 1;
-        match &live.phase {
+        live_transaction.timeout_count += 1;
+        match &live_transaction.phase {
             Phase::AwaitingBoots { work } => {
                 let is_known = |node: &NodeId| self.known_boots.contains_key(node);
                 let is_unreachable = |node: &NodeId| self.unreachable.contains(node);
-                let unresponsive = work
+                let unresponsive_node = work
                     .keys()
                     .copied()
                     .find(|node| is_unreachable(node) || !is_known(node));
-                let node = unresponsive.unwrap_or(transaction.coordinator);
+                let node = unresponsive_node.unwrap_or(transaction.coordinator);
                 let reason = AbortReason::Timeout { node };
                 self.decide(transaction, Outcome::Abort, reason, effects);
             }
@@ -460,8 +467,13 @@ impl ThreePhase {
                 if planted!(self.config, SilenceIsConsent) {
                     return self.pre_commit(transaction, effects);
                 }
-                let unresponsive = live.participants.iter().find(|node| !yes.contains(node));
-                let node = unresponsive.copied().unwrap_or(transaction.coordinator);
+                let unresponsive_node = live_transaction
+                    .participants
+                    .iter()
+                    .find(|node| !yes.contains(node));
+                let node = unresponsive_node
+                    .copied()
+                    .unwrap_or(transaction.coordinator);
                 let reason = AbortReason::Timeout { node };
                 self.decide(transaction, Outcome::Abort, reason, effects);
             }
@@ -488,20 +500,20 @@ impl ThreePhase {
         transaction: Transaction,
         effects: &mut Effects<Self>,
     ) {
-        let Some(live) = self.coordinator.live.get(&transaction) else {
+        let Some(live_transaction) = self.coordinator.live.get(&transaction) else {
             return;
         };
-        let (message, recipients, depends_on): (_, NodeSet, _) = match &live.phase {
+        let (message, recipients, depends_on): (_, NodeSet, _) = match &live_transaction.phase {
             Phase::AwaitingBoots { .. } | Phase::CollectingVotes { .. } => return,
             Phase::PreCommitting { acked_by, .. } => {
-                let unresponsive = live
+                let unresponsive_nodes = live_transaction
                     .participants
                     .iter()
                     .filter(|node| !acked_by.contains(node));
                 let epoch = initial_epoch(transaction);
                 (
                     Message::PreCommit { transaction, epoch },
-                    unresponsive.copied().collect(),
+                    unresponsive_nodes.copied().collect(),
                     self.own_vote_lsn(transaction),
                 )
             }
@@ -517,7 +529,7 @@ impl ThreePhase {
         };
         let timeout = backoff(
             self.config.options().bound.saturating_mul(2),
-            live.timeout_count,
+            live_transaction.timeout_count,
         );
         for node in recipients.iter() {
             self.send_after_record(depends_on, node, message.clone(), effects);
@@ -531,8 +543,8 @@ impl ThreePhase {
     /// This node's own pre-commit need not be durable first. It is just one of the acknowledgements
     /// that are counted, and the decision comes later in the same log.
     fn own_vote_lsn(&self, transaction: Transaction) -> Option<Lsn> {
-        let part = self.participant.transactions.get(&transaction);
-        part.map_or(Some(Lsn::ZERO), |part| part.record.lsn())
+        let participation = self.participant.transactions.get(&transaction);
+        participation.map_or(Some(Lsn::ZERO), |participation| participation.record.lsn())
     }
 
     pub(crate) fn on_abort_request(
@@ -540,9 +552,9 @@ impl ThreePhase {
         transaction: Transaction,
         effects: &mut Effects<Self>,
     ) {
-        let live = self.coordinator.live.get(&transaction);
+        let live_transaction = self.coordinator.live.get(&transaction);
         if let Some(Phase::AwaitingBoots { .. } | Phase::CollectingVotes { .. }) =
-            live.map(|l| &l.phase)
+            live_transaction.map(|l| &l.phase)
         {
             self.decide(transaction, Outcome::Abort, AbortReason::Asked, effects);
         }
@@ -569,32 +581,32 @@ impl ThreePhase {
             outcome,
             reason,
         };
-        if let Some(live) = self.coordinator.live.get_mut(&transaction) {
-            match &live.phase {
+        if let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) {
+            match &live_transaction.phase {
                 Phase::Decided {
                     outcome, reason, ..
                 } => effects.emit(ended_event(*outcome, reason.clone())),
-                _ if live.waiters.len() > INQUIRIES_MAX => {
+                _ if live_transaction.waiters.len() > INQUIRIES_MAX => {
                     let reason = Reason::Busy;
                     effects.emit(Event::Rejected { token, reason });
                 }
-                _ => live.waiters.push(token),
+                _ => live_transaction.waiters.push(token),
             }
         } else if let Some((outcome, reason)) = self.coordinator.finished_outcomes.get(&transaction)
         {
             effects.emit(ended_event(*outcome, reason.clone()));
-        } else if let Some(part) = self.participant.transactions.get_mut(&transaction) {
+        } else if let Some(participation) = self.participant.transactions.get_mut(&transaction) {
             // This node has restarted since, so the participants finish the transaction. This node
             // is one of them.
-            match part.outcome() {
+            match participation.outcome() {
                 Some(outcome) => {
                     effects.emit(ended_event(outcome, reason_of_participants(outcome)))
                 }
-                None if part.inquiries.len() >= INQUIRIES_MAX => {
+                None if participation.inquiries.len() >= INQUIRIES_MAX => {
                     let reason = Reason::Busy;
                     effects.emit(Event::Rejected { token, reason });
                 }
-                None => part.inquiries.push(token),
+                None => participation.inquiries.push(token),
             }
         } else {
             // Either decided long ago, or left to the participants when this node restarted. They

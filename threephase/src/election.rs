@@ -70,33 +70,33 @@ impl ParticipantTransaction {
 // The candidate.
 impl ThreePhase {
     pub(crate) fn campaign(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
-        let me = self.config.node();
-        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
+        let own_id = self.config.node();
+        let Some(participation) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
-        let Some(report) = part.report() else {
+        let Some(report) = participation.report() else {
             return;
         };
         let epoch = Epoch {
-            round: part
+            round: participation
                 .joined_epoch
                 .round
-                .max(part.highest_refused_round)
+                .max(participation.highest_refused_round)
                 .saturating_add(1),
-            node: me,
+            node: own_id,
         };
-        part.joined_epoch = epoch;
-        part.election = Some(Election {
+        participation.joined_epoch = epoch;
+        participation.election = Some(Election {
             epoch,
-            reports: BTreeMap::from([(me, report)]),
+            reports: BTreeMap::from([(own_id, report)]),
             attempt: None,
         });
-        let participants = part.participants.clone();
+        let participants = participation.participants.clone();
         effects.persist(Record::Elected { transaction, epoch });
         self.counters.elections += 1;
         let mut recipients: BTreeSet<_> = participants.iter().map(|(node, _)| *node).collect();
         recipients.insert(transaction.coordinator);
-        recipients.remove(&me);
+        recipients.remove(&own_id);
         for node in recipients {
             let participants = participants.clone();
             let message = Message::Elect {
@@ -115,10 +115,11 @@ impl ThreePhase {
     fn set_election_timer(&self, transaction: Transaction, effects: &mut Effects<Self>) {
         // Twice the bound allows for a round trip. In quorum mode the bound is only a hint and may
         // be too short, so back off; otherwise the candidate might never hear from a quorum.
-        let part = self.participant.transactions.get(&transaction);
-        let quorum_mode_part = part.filter(|_| !self.config.is_classic());
-        let backoff_exponent =
-            quorum_mode_part.map_or(0, |part| part.timeout_count.saturating_sub(1));
+        let participation = self.participant.transactions.get(&transaction);
+        let quorum_mode_participation = participation.filter(|_| !self.config.is_classic());
+        let backoff_exponent = quorum_mode_participation.map_or(0, |participation| {
+            participation.timeout_count.saturating_sub(1)
+        });
         let timeout = *backoff(
             self.config.options().bound.saturating_mul(2),
             backoff_exponent,
@@ -135,13 +136,16 @@ impl ThreePhase {
         (stage, attempt, recovered): (Stage, Epoch, bool),
         effects: &mut Effects<Self>,
     ) {
-        let part = self.participant.transactions.get_mut(&transaction);
-        let Some(part) = part else {
+        let participation = self.participant.transactions.get_mut(&transaction);
+        let Some(participation) = participation else {
             return;
         };
         let is_involved = from == transaction.coordinator
-            || part.participants.iter().any(|(node, _)| *node == from);
-        let Some(election) = part
+            || participation
+                .participants
+                .iter()
+                .any(|(node, _)| *node == from);
+        let Some(election) = participation
             .election
             .as_mut()
             .filter(|e| e.epoch == epoch && is_involved)
@@ -164,21 +168,26 @@ impl ThreePhase {
     pub(crate) fn on_refuse(
         &mut self,
         transaction: Transaction,
-        elected: Epoch,
+        elected_epoch: Epoch,
         effects: &mut Effects<Self>,
     ) {
         if self.coordinator.live.contains_key(&transaction)
-            && elected > crate::config::initial_epoch(transaction)
+            && elected_epoch > crate::config::initial_epoch(transaction)
         {
             self.depose(transaction, effects);
         }
-        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
+        let Some(participation) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
-        if part.election.as_ref().is_some_and(|e| e.epoch < elected) {
-            part.election = None;
+        if participation
+            .election
+            .as_ref()
+            .is_some_and(|e| e.epoch < elected_epoch)
+        {
+            participation.election = None;
             // The next campaign must exceed that round.
-            part.highest_refused_round = part.highest_refused_round.max(elected.round);
+            participation.highest_refused_round =
+                participation.highest_refused_round.max(elected_epoch.round);
             effects.cancel_timer(Timer::Election(transaction));
             self.set_participant_timer(transaction, effects);
         }
@@ -200,15 +209,15 @@ impl ThreePhase {
         has_timed_out: bool,
         effects: &mut Effects<Self>,
     ) {
-        let Some(part) = self.participant.transactions.get(&transaction) else {
+        let Some(participation) = self.participant.transactions.get(&transaction) else {
             return;
         };
-        let Some(election) = &part.election else {
+        let Some(election) = &participation.election else {
             return;
         };
         if let Some((outcome, acked_by)) = &election.attempt {
             let outcome = *outcome;
-            let participant_count = part.participants.len();
+            let participant_count = participation.participants.len();
             let can_decide = match self.config.is_classic() {
                 // In classic mode, a site that does not respond in time has failed.
                 true => has_timed_out || election.reports.keys().all(|n| acked_by.contains(n)),
@@ -217,9 +226,11 @@ impl ThreePhase {
             if can_decide {
                 self.decide_as_elected_coordinator(transaction, outcome, effects);
             } else if has_timed_out {
-                let missing = part.participants.iter().map(|(node, _)| *node);
-                let missing = missing.filter(|node| !acked_by.contains(node)).collect();
-                self.report_blocked(transaction, missing, effects);
+                let missing_nodes = participation.participants.iter().map(|(node, _)| *node);
+                let missing_nodes = missing_nodes
+                    .filter(|node| !acked_by.contains(node))
+                    .collect();
+                self.report_blocked(transaction, missing_nodes, effects);
             }
             return;
         }
@@ -228,7 +239,7 @@ impl ThreePhase {
             termination::evaluate(
                 self.config.node(),
                 transaction,
-                part,
+                participation,
                 election,
                 has_timed_out,
                 trusts_recovered_sites,
@@ -236,7 +247,7 @@ impl ThreePhase {
         } else {
             let ignores_attempts = planted!(self.config, IgnoresAttempts);
             quorum_termination::evaluate(
-                part,
+                participation,
                 election,
                 has_timed_out || self.config.options().eager,
                 has_timed_out,
@@ -249,7 +260,9 @@ impl ThreePhase {
             Verdict::Decide(outcome) => {
                 self.decide_as_elected_coordinator(transaction, outcome, effects)
             }
-            Verdict::Blocked(missing) => self.report_blocked(transaction, missing, effects),
+            Verdict::Blocked(missing_nodes) => {
+                self.report_blocked(transaction, missing_nodes, effects)
+            }
         }
     }
 
@@ -261,29 +274,29 @@ impl ThreePhase {
         outcome: Outcome,
         effects: &mut Effects<Self>,
     ) {
-        let me = self.config.node();
-        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
+        let own_id = self.config.node();
+        let Some(participation) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
-        let Some(election) = &mut part.election else {
+        let Some(election) = &mut participation.election else {
             return;
         };
         let epoch = election.epoch;
         election
             .reports
             .retain(|_, report| report.stage != Stage::Gone);
-        election.attempt = Some((outcome, BTreeSet::from([me])));
-        let participants = part.participants.iter().map(|(node, _)| *node);
+        election.attempt = Some((outcome, BTreeSet::from([own_id])));
+        let participants = participation.participants.iter().map(|(node, _)| *node);
         // A coordinator that is not a participant needs no pre-commit.
         election
             .reports
             .retain(|node, _| participants.clone().any(|p| p == *node));
         let recipients: Vec<_> = participants
-            .filter(|node| *node != me)
+            .filter(|node| *node != own_id)
             .filter(|node| !self.config.is_classic() || election.reports.contains_key(node))
             .collect();
-        part.attempt_epoch = epoch;
-        part.state = match outcome {
+        participation.attempt_epoch = epoch;
+        participation.state = match outcome {
             Outcome::Commit => State::PreCommitted,
             Outcome::Abort => State::PreAborted,
         };
@@ -306,12 +319,15 @@ impl ThreePhase {
         epoch: Epoch,
         effects: &mut Effects<Self>,
     ) {
-        let part = self.participant.transactions.get_mut(&transaction);
-        let Some(part) = part else {
+        let participation = self.participant.transactions.get_mut(&transaction);
+        let Some(participation) = participation else {
             return;
         };
-        let is_participant = part.participants.iter().any(|(node, _)| *node == from);
-        let election = part
+        let is_participant = participation
+            .participants
+            .iter()
+            .any(|(node, _)| *node == from);
+        let election = participation
             .election
             .as_mut()
             .filter(|e| e.epoch == epoch && is_participant);
@@ -327,11 +343,14 @@ impl ThreePhase {
         outcome: Outcome,
         effects: &mut Effects<Self>,
     ) {
-        let me = self.config.node();
-        let Some(part) = self.participant.transactions.get(&transaction) else {
+        let own_id = self.config.node();
+        let Some(participation) = self.participant.transactions.get(&transaction) else {
             return;
         };
-        let mut recipients: BTreeSet<_> = part.other_participants(me).into_iter().collect();
+        let mut recipients: BTreeSet<_> = participation
+            .other_participants(own_id)
+            .into_iter()
+            .collect();
         recipients.insert(transaction.coordinator);
         self.apply_outcome(transaction, outcome, effects);
         for node in recipients {
@@ -347,11 +366,11 @@ impl ThreePhase {
         waiting_for: Vec<NodeId>,
         effects: &mut Effects<Self>,
     ) {
-        let part = self.participant.transactions.get_mut(&transaction);
+        let participation = self.participant.transactions.get_mut(&transaction);
         // A read-only resource is not blocked.
-        let awaits_outcome = part.is_none_or(|part| {
-            part.election = None;
-            !is_read_only(&part.redo)
+        let awaits_outcome = participation.is_none_or(|participation| {
+            participation.election = None;
+            !is_read_only(&participation.redo)
         });
         if awaits_outcome {
             effects.emit(Event::Blocked {
@@ -373,20 +392,23 @@ impl ThreePhase {
         participants: &[(NodeId, Boot)],
         effects: &mut Effects<Self>,
     ) {
-        let me = self.config.node();
-        if transaction.coordinator == me {
+        let own_id = self.config.node();
+        if transaction.coordinator == own_id {
             self.depose(transaction, effects);
         }
-        let Some((_, boot)) = participants.iter().find(|(node, _)| *node == me) else {
+        let Some((_, boot)) = participants.iter().find(|(node, _)| *node == own_id) else {
             return self.report_as_coordinator(from, transaction, epoch, effects);
         };
-        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
+        let Some(participation) = self.participant.transactions.get_mut(&transaction) else {
             if *boot == self.boot && !self.is_stale(transaction) {
                 // Remember the abort, because `CanCommit` may still arrive.
                 let (participant_list, state) =
                     (participants.to_vec(), State::Aborted { is_applied: true });
-                let part = ParticipantTransaction::new(transaction, participant_list, state);
-                self.participant.transactions.insert(transaction, part);
+                let participation =
+                    ParticipantTransaction::new(transaction, participant_list, state);
+                self.participant
+                    .transactions
+                    .insert(transaction, participation);
                 self.set_participant_timer(transaction, effects);
             }
             let oldest_live = self.participant.oldest_live.get(&transaction.coordinator);
@@ -398,19 +420,19 @@ impl ThreePhase {
             // There is no record of a yes vote, and there never will be one.
             return self.send_outcome(from, transaction, Outcome::Abort, effects);
         };
-        if let Some(outcome) = part.outcome() {
+        if let Some(outcome) = participation.outcome() {
             return self.send_outcome(from, transaction, outcome, effects);
         }
-        let Some(report) = part.report() else {
+        let Some(report) = participation.report() else {
             // This participant has not voted yet, so it may abort unilaterally.
             self.apply_outcome(transaction, Outcome::Abort, effects);
             return self.send_outcome(from, transaction, Outcome::Abort, effects);
         };
-        if epoch < part.joined_epoch {
-            let elected = part.joined_epoch;
+        if epoch < participation.joined_epoch {
+            let elected_epoch = participation.joined_epoch;
             let message = Message::Refuse {
                 transaction,
-                elected,
+                elected: elected_epoch,
             };
             return self.send(from, message, effects);
         }
@@ -424,10 +446,10 @@ impl ThreePhase {
         if planted!(self.config, ReportsBeforeElected) {
             return effects.send_early(from, message, Early::QuorumHolds);
         }
-        if epoch > part.joined_epoch {
-            part.joined_epoch = epoch;
+        if epoch > participation.joined_epoch {
+            participation.joined_epoch = epoch;
             effects.persist(Record::Elected { transaction, epoch });
-            if part.election.take().is_some() {
+            if participation.election.take().is_some() {
                 effects.cancel_timer(Timer::Election(transaction));
                 self.set_participant_timer(transaction, effects);
             }
@@ -448,20 +470,21 @@ impl ThreePhase {
             self.counters.refused.foreign_transactions += 1;
             return;
         }
-        let live = self.coordinator.live.get(&transaction);
-        let (stage, attempt) = match live.map(|live| &live.phase) {
-            Some(Phase::Decided { outcome, .. }) => {
-                let outcome = *outcome;
-                return self.send_outcome(from, transaction, outcome, effects);
-            }
-            Some(Phase::PreCommitting { .. }) => (
-                Stage::PreCommitted,
-                crate::config::initial_epoch(transaction),
-            ),
-            Some(Phase::AwaitingBoots { .. } | Phase::CollectingVotes { .. }) | None => {
-                (Stage::Gone, Epoch::default())
-            }
-        };
+        let live_transaction = self.coordinator.live.get(&transaction);
+        let (stage, attempt) =
+            match live_transaction.map(|live_transaction| &live_transaction.phase) {
+                Some(Phase::Decided { outcome, .. }) => {
+                    let outcome = *outcome;
+                    return self.send_outcome(from, transaction, outcome, effects);
+                }
+                Some(Phase::PreCommitting { .. }) => (
+                    Stage::PreCommitted,
+                    crate::config::initial_epoch(transaction),
+                ),
+                Some(Phase::AwaitingBoots { .. } | Phase::CollectingVotes { .. }) | None => {
+                    (Stage::Gone, Epoch::default())
+                }
+            };
         let message = Message::Report {
             transaction,
             epoch,

@@ -67,21 +67,23 @@ impl ThreePhase {
             sequence: 0,
             ..oldest_live
         };
-        let parts = self
+        let participations = self
             .participant
             .transactions
             .range(incarnation_start..oldest_live);
         let is_replay = effects.is_none();
-        let obsolete = parts.filter(|(_, part)| match is_replay {
-            true => part.outcome().is_some(),
-            false => part.is_outcome_applied(),
+        let obsolete_transactions = participations.filter(|(_, participation)| match is_replay {
+            true => participation.outcome().is_some(),
+            false => participation.is_outcome_applied(),
         });
-        let obsolete: Vec<_> = obsolete.map(|(transaction, _)| *transaction).collect();
-        for transaction in &obsolete {
+        let obsolete_transactions: Vec<_> = obsolete_transactions
+            .map(|(transaction, _)| *transaction)
+            .collect();
+        for transaction in &obsolete_transactions {
             self.participant.transactions.remove(transaction);
         }
         if let Some(effects) = effects {
-            for transaction in obsolete {
+            for transaction in obsolete_transactions {
                 effects.cancel_timer(Timer::Participant(transaction));
             }
         }
@@ -110,30 +112,30 @@ impl ThreePhase {
 impl ThreePhase {
     /// Tries to forget a transaction that is decided on this node.
     pub(crate) fn try_forget(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
-        let (is_orphan, me) = (self.is_orphan(transaction), self.config.node());
+        let (is_orphan, own_id) = (self.is_orphan(transaction), self.config.node());
         let boot = self.known_boots.get(&transaction.coordinator).copied();
-        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
+        let Some(participation) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
-        if part.record.is_none() && part.is_outcome_applied() && is_orphan {
+        if participation.record.is_none() && participation.is_outcome_applied() && is_orphan {
             // This participant never voted yes, and will not be asked to vote again.
             return self.forget(transaction, effects);
         }
         if !is_orphan {
             // The coordinator will either announce that it is finished, or come back in a new
             // incarnation.
-            if transaction.coordinator != me {
+            if transaction.coordinator != own_id {
                 effects.send(transaction.coordinator, Message::Greet {});
             }
         } else if let Some(boot) = boot
-            && let Some(outcome) = part.outcome()
+            && let Some(outcome) = participation.outcome()
         {
-            let others = part.other_participants(me);
-            let unconfirmed_peers = part
+            let other_participants = participation.other_participants(own_id);
+            let unconfirmed_peers = participation
                 .unconfirmed_peers
-                .get_or_insert_with(|| others.into_iter().collect::<BTreeSet<_>>());
+                .get_or_insert_with(|| other_participants.into_iter().collect::<BTreeSet<_>>());
             let recipients: Vec<_> = unconfirmed_peers.iter().copied().collect();
-            if recipients.is_empty() && part.is_outcome_applied() {
+            if recipients.is_empty() && participation.is_outcome_applied() {
                 return self.forget(transaction, effects);
             }
             for node in recipients {
@@ -161,11 +163,11 @@ impl ThreePhase {
             self.note_boot(transaction.coordinator, boot);
         }
         match self.participant.transactions.get(&transaction) {
-            Some(part) if part.outcome().is_none() => {
+            Some(participation) if participation.outcome().is_none() => {
                 return self.on_decision(transaction, outcome, effects);
             }
-            Some(part) if !part.is_outcome_applied() => return,
-            Some(part) if part.outcome() != Some(outcome) => {
+            Some(participation) if !participation.is_outcome_applied() => return,
+            Some(participation) if participation.outcome() != Some(outcome) => {
                 // Classic mode ran outside its assumptions. Both sites now forget the transaction,
                 // and only this counter remains as evidence.
                 self.counters.refused.reversed_outcomes += 1;
@@ -181,11 +183,11 @@ impl ThreePhase {
         transaction: Transaction,
         effects: &mut Effects<Self>,
     ) {
-        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
+        let Some(participation) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
-        let is_applied = part.is_outcome_applied();
-        if let Some(unconfirmed_peers) = &mut part.unconfirmed_peers {
+        let is_applied = participation.is_outcome_applied();
+        if let Some(unconfirmed_peers) = &mut participation.unconfirmed_peers {
             unconfirmed_peers.remove(&from);
             if unconfirmed_peers.is_empty() && is_applied {
                 self.forget(transaction, effects);
@@ -201,17 +203,17 @@ impl ThreePhase {
         self.participant
             .redo_log
             .retain(|_, redo_entry| !redo_entry.is_applied);
-        let uncheckpointed = self.uncheckpointed_commits();
+        let uncheckpointed_commits = self.uncheckpointed_commits();
         let record = OldestRecord::new(effects.persist_lazily(Record::Checkpoint {
             state: state.clone(),
-            open: uncheckpointed,
+            open: uncheckpointed_commits,
         }));
         self.participant.checkpoint = Some((state, record));
     }
 
     fn uncheckpointed_commits(&self) -> Vec<Transaction> {
-        let uncheckpointed = self.participant.redo_log.values();
-        uncheckpointed
+        let redo_entries = self.participant.redo_log.values();
+        redo_entries
             .map(|redo_entry| redo_entry.transaction)
             .collect()
     }
@@ -219,20 +221,20 @@ impl ThreePhase {
     /// Rewrites the live records below `before_lsn`, a few per call, and releases that log prefix once
     /// none is left.
     pub(crate) fn on_reclaim(&mut self, before_lsn: Lsn, effects: &mut Effects<Self>) {
-        let mut budget = self.config.options().reclaim_step;
-        let uncheckpointed = self.uncheckpointed_commits();
+        let mut record_budget = self.config.options().reclaim_step;
+        let uncheckpointed_commits = self.uncheckpointed_commits();
         if let Some((state, record)) = &mut self.participant.checkpoint
             && record.is_before(before_lsn)
         {
             let state = state.clone();
             *record = OldestRecord::new(effects.persist_lazily(Record::Checkpoint {
                 state,
-                open: uncheckpointed,
+                open: uncheckpointed_commits,
             }));
         }
-        let all_rewritten = self.rewrite_commits(before_lsn, &mut budget, effects)
-            && self.rewrite_parts(before_lsn, &mut budget, effects)
-            && self.rewrite_redo_log(before_lsn, &mut budget, effects);
+        let all_rewritten = self.rewrite_commits(before_lsn, &mut record_budget, effects)
+            && self.rewrite_participations(before_lsn, &mut record_budget, effects)
+            && self.rewrite_redo_log(before_lsn, &mut record_budget, effects);
         if all_rewritten {
             effects.release(before_lsn);
         }
@@ -241,73 +243,74 @@ impl ThreePhase {
     fn rewrite_commits(
         &mut self,
         before_lsn: Lsn,
-        budget: &mut usize,
+        record_budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
-        for (transaction, live) in self.coordinator.live.iter_mut() {
-            let Phase::Decided { unacknowledged, .. } = &live.phase else {
+        for (transaction, live_transaction) in self.coordinator.live.iter_mut() {
+            let Phase::Decided { unacknowledged, .. } = &live_transaction.phase else {
                 continue;
             };
-            if live.record.is_before(before_lsn) {
-                if !take_budget(budget) {
+            if live_transaction.record.is_before(before_lsn) {
+                if !take_budget(record_budget) {
                     return false;
                 }
-                live.record = OldestRecord::new(effects.persist_lazily(Record::Committed {
-                    transaction: *transaction,
-                    participants: unacknowledged.iter().collect(),
-                }));
+                live_transaction.record =
+                    OldestRecord::new(effects.persist_lazily(Record::Committed {
+                        transaction: *transaction,
+                        participants: unacknowledged.iter().collect(),
+                    }));
             }
         }
         true
     }
 
-    fn rewrite_parts(
+    fn rewrite_participations(
         &mut self,
         before_lsn: Lsn,
-        budget: &mut usize,
+        record_budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
-        for (transaction, part) in self.participant.transactions.iter_mut() {
-            if !part.record.is_before(before_lsn) {
+        for (transaction, participation) in self.participant.transactions.iter_mut() {
+            if !participation.record.is_before(before_lsn) {
                 continue;
             }
-            if !take_budget(budget) {
+            if !take_budget(record_budget) {
                 return false;
             }
-            let (transaction, participants) = (*transaction, part.participants.clone());
-            if let Some(outcome) = part.outcome() {
+            let (transaction, participants) = (*transaction, participation.participants.clone());
+            if let Some(outcome) = participation.outcome() {
                 // The work of a commit is kept in its own `Effect` record or in the checkpoint.
-                part.record = OldestRecord::new(effects.persist_lazily(Record::Over {
+                participation.record = OldestRecord::new(effects.persist_lazily(Record::Over {
                     transaction,
                     participants,
                     outcome,
                 }));
                 continue;
             }
-            part.record = OldestRecord::new(effects.persist_lazily(Record::Voted {
+            participation.record = OldestRecord::new(effects.persist_lazily(Record::Voted {
                 transaction,
                 participants,
-                redo: part.redo.clone(),
+                redo: participation.redo.clone(),
                 // Sequence 0 claims nothing about older transactions.
                 oldest_live: Transaction {
                     sequence: 0,
                     ..transaction
                 },
             }));
-            let outcome = match part.state {
+            let outcome = match participation.state {
                 State::PreCommitted => Some(Outcome::Commit),
                 State::PreAborted => Some(Outcome::Abort),
                 _ => None,
             };
             if let Some(outcome) = outcome {
-                let epoch = part.attempt_epoch;
+                let epoch = participation.attempt_epoch;
                 effects.persist_lazily(Record::Attempted {
                     transaction,
                     epoch,
                     outcome,
                 });
             }
-            let epoch = part.joined_epoch;
+            let epoch = participation.joined_epoch;
             effects.persist_lazily(Record::Elected { transaction, epoch });
         }
         true
@@ -316,14 +319,14 @@ impl ThreePhase {
     fn rewrite_redo_log(
         &mut self,
         before_lsn: Lsn,
-        budget: &mut usize,
+        record_budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
         for (order, redo_entry) in self.participant.redo_log.iter_mut() {
             if !redo_entry.record.is_before(before_lsn) {
                 continue;
             }
-            if !take_budget(budget) {
+            if !take_budget(record_budget) {
                 return false;
             }
             redo_entry.record = OldestRecord::new(effects.persist_lazily(Record::Effect {

@@ -98,7 +98,7 @@ impl ThreePhaseInvariants {
         let outcomes_agree = !history.is_committed() || history.aborted_nodes.is_empty();
         let (is_committed, committing_coordinator) =
             (history.is_committed(), history.committing_coordinator);
-        let (committed, aborted) = (
+        let (committed_nodes, aborted_nodes) = (
             history.committed_nodes.clone(),
             history.aborted_nodes.clone(),
         );
@@ -112,7 +112,7 @@ impl ThreePhaseInvariants {
         })?;
         self.check(Property::Agreement, outcomes_agree, || {
             format!(
-                "{transaction}: committed at {committed:?}, aborted at {aborted:?}, committed by the coordinator {committing_coordinator:?}"
+                "{transaction}: committed at {committed_nodes:?}, aborted at {aborted_nodes:?}, committed by the coordinator {committing_coordinator:?}"
             )
         })?;
         if !is_committed {

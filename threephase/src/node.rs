@@ -85,8 +85,8 @@ impl Protocol for ThreePhase {
                 self.start(effects);
             }
             Input::Receive { from, message } => {
-                let me = self.config.node();
-                if from == me || !self.config.members().contains(from) {
+                let own_id = self.config.node();
+                if from == own_id || !self.config.members().contains(from) {
                     self.counters.refused.strangers += 1;
                 } else {
                     self.on_message(from, message, effects);
@@ -110,7 +110,7 @@ impl Protocol for ThreePhase {
             Input::Unreachable(node) => {
                 self.unreachable.insert(node);
             }
-            Input::Reclaim(before) => self.on_reclaim(before, effects),
+            Input::Reclaim(before_lsn) => self.on_reclaim(before_lsn, effects),
         }
         while let Some(message) = self.local_messages.pop_front() {
             self.on_message(self.config.node(), message, effects);
@@ -192,8 +192,8 @@ impl ThreePhase {
             ),
             Message::Refuse {
                 transaction,
-                elected,
-            } => self.on_refuse(transaction, elected, effects),
+                elected: elected_epoch,
+            } => self.on_refuse(transaction, elected_epoch, effects),
             Message::Settle {
                 transaction,
                 outcome,

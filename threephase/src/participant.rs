@@ -6,7 +6,7 @@ use crate::{
     coordinator::reason_of_participants,
     garbage::OldestRecord,
     participant_state::{Participant, ParticipantTransaction, RedoEntry, State},
-    record::{is_read_only, own, read_only},
+    record::{is_read_only, read_only_redo, resource_redo},
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -32,17 +32,19 @@ impl ThreePhase {
                 self.reset_election_backoff(*node, effects);
             }
         }
-        if let Some(part) = self.participant.transactions.get(&transaction) {
-            return match part.outcome() {
+        if let Some(participation) = self.participant.transactions.get(&transaction) {
+            return match participation.outcome() {
                 Some(outcome) => {
                     self.send_outcome(transaction.coordinator, transaction, outcome, effects)
                 }
-                None if part.is_in_doubt() => self.send_vote(transaction, true, b"", effects),
+                None if participation.is_in_doubt() => {
+                    self.send_vote(transaction, true, b"", effects)
+                }
                 None => {}
             };
         }
-        let me = self.config.node();
-        let Some((_, boot)) = participants.iter().find(|(node, _)| *node == me) else {
+        let own_id = self.config.node();
+        let Some((_, boot)) = participants.iter().find(|(node, _)| *node == own_id) else {
             self.counters.refused.foreign_transactions += 1;
             return;
         };
@@ -67,12 +69,15 @@ impl ThreePhase {
         {
             return self.send_vote(transaction, false, b"busy", effects);
         }
-        let part = ParticipantTransaction::new(transaction, participants, State::Preparing);
-        self.participant.transactions.insert(transaction, part);
+        let participation =
+            ParticipantTransaction::new(transaction, participants, State::Preparing);
+        self.participant
+            .transactions
+            .insert(transaction, participation);
         self.set_participant_timer(transaction, effects);
         // The request to the resource depends on no record and does not bind this node.
-        let justification = Early::Authority(Lsn::ZERO);
-        effects.emit_early(Event::Prepare { transaction, work }, justification);
+        let early_send_reason = Early::Authority(Lsn::ZERO);
+        effects.emit_early(Event::Prepare { transaction, work }, early_send_reason);
     }
 
     fn send_vote(
@@ -96,19 +101,21 @@ impl ThreePhase {
         vote: Vote,
         effects: &mut Effects<Self>,
     ) {
-        let part = self.participant.transactions.get_mut(&transaction);
-        let Some(part) = part.filter(|part| part.state == State::Preparing) else {
+        let participation = self.participant.transactions.get_mut(&transaction);
+        let Some(participation) =
+            participation.filter(|participation| participation.state == State::Preparing)
+        else {
             // The transaction was aborted in the meantime, or no vote was requested.
             return;
         };
         let redo = match vote {
-            Vote::Yes { redo } => own(redo),
+            Vote::Yes { redo } => resource_redo(redo),
             // A read-only participant goes through all phases, but its resource does not.
-            Vote::ReadOnly => read_only(),
+            Vote::ReadOnly => read_only_redo(),
             Vote::No { reason } => {
                 // A no vote needs no record, because the absence of a `Voted` record is never taken
                 // as yes.
-                part.state = State::Aborted { is_applied: true };
+                participation.state = State::Aborted { is_applied: true };
                 let message = Message::Vote {
                     transaction,
                     yes: false,
@@ -117,16 +124,16 @@ impl ThreePhase {
                 return self.send(transaction.coordinator, message, effects);
             }
         };
-        part.redo = redo.clone();
-        part.state = State::Wait;
-        part.voted_at = self.now;
+        participation.redo = redo.clone();
+        participation.state = State::Wait;
+        participation.voted_at = self.now;
         self.participant.in_doubt.insert(transaction);
-        let oldest = self.participant.oldest_live.get(&transaction.coordinator);
-        part.record = OldestRecord::new(effects.persist(Record::Voted {
+        let oldest_live = self.participant.oldest_live.get(&transaction.coordinator);
+        participation.record = OldestRecord::new(effects.persist(Record::Voted {
             transaction,
-            participants: part.participants.clone(),
+            participants: participation.participants.clone(),
             redo,
-            oldest_live: oldest.copied().unwrap_or(transaction),
+            oldest_live: oldest_live.copied().unwrap_or(transaction),
         }));
         self.set_participant_timer(transaction, effects);
         if planted!(self.config, VoteBeforeDisk) && transaction.coordinator != self.config.node() {
@@ -152,21 +159,21 @@ impl ThreePhase {
         outcome: Outcome,
         effects: &mut Effects<Self>,
     ) {
-        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
+        let Some(participation) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
-        if let Some(outcome) = part.outcome() {
+        if let Some(outcome) = participation.outcome() {
             return self.send_outcome(from, transaction, outcome, effects);
         }
-        if !part.is_in_doubt() || epoch.node != from {
+        if !participation.is_in_doubt() || epoch.node != from {
             self.counters.refused.foreign_transactions += 1;
             return;
         }
-        if epoch < part.joined_epoch {
-            let elected = part.joined_epoch;
+        if epoch < participation.joined_epoch {
+            let elected_epoch = participation.joined_epoch;
             let message = Message::Refuse {
                 transaction,
-                elected,
+                elected: elected_epoch,
             };
             return self.send(from, message, effects);
         }
@@ -174,14 +181,18 @@ impl ThreePhase {
             Outcome::Commit => State::PreCommitted,
             Outcome::Abort => State::PreAborted,
         };
-        if part.attempt_epoch != epoch {
+        if participation.attempt_epoch != epoch {
             effects.persist(Record::Attempted {
                 transaction,
                 epoch,
                 outcome,
             });
-            (part.joined_epoch, part.attempt_epoch, part.state) = (epoch, epoch, new_state);
-            part.election = None;
+            (
+                participation.joined_epoch,
+                participation.attempt_epoch,
+                participation.state,
+            ) = (epoch, epoch, new_state);
+            participation.election = None;
             self.set_participant_timer(transaction, effects);
         }
         let message = Message::Attempted { transaction, epoch };
@@ -216,7 +227,7 @@ impl ThreePhase {
         effects: &mut Effects<Self>,
     ) {
         self.adopt_decision(transaction, outcome, effects);
-        let Some(part) = self.participant.transactions.get(&transaction) else {
+        let Some(participation) = self.participant.transactions.get(&transaction) else {
             // An abort may overtake `CanCommit`, so remember it, except at the coordinator, which
             // has already sent that request. A full participant does not, or it would grow with
             // every transaction that it rejects.
@@ -231,8 +242,10 @@ impl ThreePhase {
                 let state = State::Aborted {
                     is_applied: !must_notify_resource,
                 };
-                let part = ParticipantTransaction::new(transaction, Vec::new(), state);
-                self.participant.transactions.insert(transaction, part);
+                let participation = ParticipantTransaction::new(transaction, Vec::new(), state);
+                self.participant
+                    .transactions
+                    .insert(transaction, participation);
                 self.set_participant_timer(transaction, effects);
             } else if outcome == Outcome::Abort && !has_room {
                 let dropped_aborts = &mut self.participant.newest_dropped_abort;
@@ -247,7 +260,7 @@ impl ThreePhase {
             // A commit without any state here was already applied and forgotten.
             return self.acknowledge(transaction, effects);
         };
-        match (part.state, outcome) {
+        match (participation.state, outcome) {
             (State::Wait, Outcome::Commit) => {
                 // Skipping the pre-commit is safe, because a decision is final: its sender knew
                 // that all had voted yes.
@@ -282,8 +295,8 @@ impl ThreePhase {
         effects: &mut Effects<Self>,
     ) {
         use crate::coordinator::Phase;
-        let live = self.coordinator.live.get(&transaction);
-        match live.map(|live| &live.phase) {
+        let live_transaction = self.coordinator.live.get(&transaction);
+        match live_transaction.map(|live_transaction| &live_transaction.phase) {
             Some(Phase::CollectingVotes { .. } | Phase::PreCommitting { .. }) => {
                 let reason = reason_of_participants(outcome);
                 self.decide(transaction, outcome, reason, effects);
@@ -300,21 +313,24 @@ impl ThreePhase {
         outcome: Outcome,
         effects: &mut Effects<Self>,
     ) {
-        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
+        let Some(participation) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
-        let (has_voted_yes, redo) = (part.is_in_doubt(), core::mem::take(&mut part.redo));
-        let inquiries = core::mem::take(&mut part.inquiries);
+        let (has_voted_yes, redo) = (
+            participation.is_in_doubt(),
+            core::mem::take(&mut participation.redo),
+        );
+        let inquiries = core::mem::take(&mut participation.inquiries);
         self.participant.in_doubt.remove(&transaction);
-        part.election = None;
-        part.timeout_count = 0;
-        let order = match outcome {
+        participation.election = None;
+        participation.timeout_count = 0;
+        let commit_order = match outcome {
             Outcome::Commit => self.participant.commit_count + 1,
             Outcome::Abort => 0,
         };
-        part.state = match outcome {
+        participation.state = match outcome {
             Outcome::Commit => State::Committed {
-                order,
+                order: commit_order,
                 is_applied: false,
             },
             Outcome::Abort => State::Aborted { is_applied: false },
@@ -323,7 +339,7 @@ impl ThreePhase {
             effects.persist(Record::Decided {
                 transaction,
                 outcome,
-                order,
+                order: commit_order,
             });
         }
         for token in inquiries {
@@ -336,7 +352,7 @@ impl ThreePhase {
         }
         effects.cancel_timer(Timer::Election(transaction));
         if outcome == Outcome::Commit {
-            self.participant.commit_count = order;
+            self.participant.commit_count = commit_order;
         }
         if is_read_only(&redo) {
             self.set_participant_timer(transaction, effects);
@@ -348,9 +364,9 @@ impl ThreePhase {
                     transaction,
                     redo: redo.clone(),
                     is_applied: false,
-                    record: part.record,
+                    record: participation.record,
                 };
-                self.participant.redo_log.insert(order, redo_entry);
+                self.participant.redo_log.insert(commit_order, redo_entry);
                 effects.emit(Event::Commit { transaction, redo });
             }
             Outcome::Abort => effects.emit(Event::Abort { transaction }),
@@ -380,11 +396,14 @@ impl ThreePhase {
         durability: Kept,
         effects: &mut Effects<Self>,
     ) {
-        let part = self.participant.transactions.get_mut(&transaction);
-        let order = match part.map(|part| &mut part.state) {
-            Some(State::Committed { order, is_applied }) => {
+        let participation = self.participant.transactions.get_mut(&transaction);
+        let commit_order = match participation.map(|participation| &mut participation.state) {
+            Some(State::Committed {
+                order: commit_order,
+                is_applied,
+            }) => {
                 *is_applied = true;
-                Some(*order)
+                Some(*commit_order)
             }
             Some(State::Aborted { is_applied }) => {
                 *is_applied = true;
@@ -399,11 +418,12 @@ impl ThreePhase {
                 let mut redo_entries = self.participant.redo_log.iter();
                 let entry =
                     redo_entries.find(|(_, redo_entry)| redo_entry.transaction == transaction);
-                entry.map(|(order, _)| *order)
+                entry.map(|(commit_order, _)| *commit_order)
             }
         };
-        if let Some(order) = order {
-            self.participant.mark_commit_applied(order, durability);
+        if let Some(commit_order) = commit_order {
+            self.participant
+                .mark_commit_applied(commit_order, durability);
         }
         self.acknowledge(transaction, effects);
         self.forget_if_finished_everywhere(transaction, effects);
@@ -418,17 +438,17 @@ impl ThreePhase {
         effects: &mut Effects<Self>,
     ) {
         for transaction in transactions {
-            let part = self.participant.transactions.get(&transaction);
+            let participation = self.participant.transactions.get(&transaction);
             let mut redo_entries = self.participant.redo_log.values();
             let committed_entry =
                 redo_entries.find(|redo_entry| redo_entry.transaction == transaction);
-            match (part.map(|part| part.state), committed_entry) {
+            match (
+                participation.map(|participation| participation.state),
+                committed_entry,
+            ) {
                 (_, Some(redo_entry)) => {
-                    let redo_entries = redo_entry.redo.clone();
-                    effects.emit(Event::Commit {
-                        transaction,
-                        redo: redo_entries,
-                    });
+                    let redo = redo_entry.redo.clone();
+                    effects.emit(Event::Commit { transaction, redo });
                 }
                 (None | Some(State::Aborted { .. }), None) => {
                     effects.emit(Event::Abort { transaction });
@@ -436,11 +456,8 @@ impl ThreePhase {
                 // A checkpoint covers the commit, but the resource lost it because a lagging
                 // standby took over.
                 (Some(State::Committed { .. }), None) => {
-                    let redo_entries = Bytes::new();
-                    effects.emit(Event::Commit {
-                        transaction,
-                        redo: redo_entries,
-                    });
+                    let redo = Bytes::new();
+                    effects.emit(Event::Commit { transaction, redo });
                 }
                 // The transaction is being prepared or is in doubt.
                 (
@@ -453,13 +470,13 @@ impl ThreePhase {
 }
 
 impl Participant {
-    fn mark_commit_applied(&mut self, order: u64, durability: Kept) {
+    fn mark_commit_applied(&mut self, commit_order: u64, durability: Kept) {
         match durability {
             Kept::Resource => {
-                self.redo_log.remove(&order);
+                self.redo_log.remove(&commit_order);
             }
             Kept::Log => {
-                if let Some(redo_entry) = self.redo_log.get_mut(&order) {
+                if let Some(redo_entry) = self.redo_log.get_mut(&commit_order) {
                     redo_entry.is_applied = true;
                 }
             }
@@ -477,21 +494,24 @@ impl ThreePhase {
         transaction: Transaction,
         effects: &mut Effects<Self>,
     ) {
-        let Some(part) = self.participant.transactions.get(&transaction) else {
+        let Some(participation) = self.participant.transactions.get(&transaction) else {
             return;
         };
-        let (me, options) = (self.config.node(), self.config.options());
-        let lower_participants = part.participants.iter().filter(|(node, _)| *node < me);
+        let (own_id, options) = (self.config.node(), self.config.options());
+        let lower_participants = participation
+            .participants
+            .iter()
+            .filter(|(node, _)| *node < own_id);
         let rank = lower_participants.count() as u32;
-        let base_timeout = match part.state {
-            State::Preparing | State::Wait if !part.recovered => options
+        let base_timeout = match participation.state {
+            State::Preparing | State::Wait if !participation.recovered => options
                 .votes
                 .saturating_add(options.bound.saturating_mul(4)),
             State::Committed { .. } | State::Aborted { .. } => options.bound.saturating_mul(30),
             _ => options.bound.saturating_mul(4),
         };
         let timeout = base_timeout.saturating_add(options.bound.saturating_mul(rank));
-        let timeout = backoff(timeout, part.timeout_count.saturating_sub(1));
+        let timeout = backoff(timeout, participation.timeout_count.saturating_sub(1));
         effects.set_timer(Timer::Participant(transaction), timeout);
     }
 
@@ -501,16 +521,18 @@ impl ThreePhase {
     pub(crate) fn reset_election_backoff(&mut self, node: NodeId, effects: &mut Effects<Self>) {
         let in_doubt: Vec<Transaction> = self.participant.in_doubt.iter().copied().collect();
         for transaction in in_doubt {
-            let Some(part) = self.participant.transactions.get_mut(&transaction) else {
+            let Some(participation) = self.participant.transactions.get_mut(&transaction) else {
                 continue;
             };
-            let is_participant = part
+            let is_participant = participation
                 .participants
                 .iter()
                 .any(|(participant, _)| *participant == node);
             // After a single timeout, the backoff has not grown yet.
-            if part.timeout_count > 1 && (is_participant || transaction.coordinator == node) {
-                part.timeout_count = 0;
+            if participation.timeout_count > 1
+                && (is_participant || transaction.coordinator == node)
+            {
+                participation.timeout_count = 0;
                 self.set_participant_timer(transaction, effects);
             }
         }
@@ -521,11 +543,11 @@ impl ThreePhase {
         transaction: Transaction,
         effects: &mut Effects<Self>,
     ) {
-        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
+        let Some(participation) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
-        part.timeout_count = part.timeout_count.saturating_add(1);
-        match part.state {
+        participation.timeout_count = participation.timeout_count.saturating_add(1);
+        match participation.state {
             // The participant has not voted yes, so it may abort unilaterally.
             State::Preparing => {
                 self.send_vote(transaction, false, b"timeout", effects);
@@ -543,16 +565,20 @@ impl ThreePhase {
 
     /// The first `limit` in-doubt transactions, each with the nodes that could resolve it.
     pub(crate) fn list_in_doubt(&self, limit: usize) -> Vec<(Transaction, Vec<NodeId>)> {
-        let me = self.config.node();
+        let own_id = self.config.node();
         let in_doubt = self.participant.in_doubt().take(limit);
-        let in_doubt = in_doubt.map(|(transaction, part)| {
-            let (mut nodes, coordinator) = (part.other_participants(me), transaction.coordinator);
+        let in_doubt = in_doubt.map(|(transaction, participation)| {
+            let (mut resolvers, coordinator) = (
+                participation.other_participants(own_id),
+                transaction.coordinator,
+            );
             // Add the coordinator, which need not be a participant. A coordinator without other
             // participants lists itself, because an empty list means that an operator is needed.
-            if !nodes.contains(&coordinator) && (coordinator != me || nodes.is_empty()) {
-                nodes.push(coordinator);
+            if !resolvers.contains(&coordinator) && (coordinator != own_id || resolvers.is_empty())
+            {
+                resolvers.push(coordinator);
             }
-            (*transaction, nodes)
+            (*transaction, resolvers)
         });
         in_doubt.collect()
     }

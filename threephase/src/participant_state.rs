@@ -140,17 +140,17 @@ impl ParticipantTransaction {
         )
     }
 
-    pub(crate) fn other_participants(&self, me: NodeId) -> Vec<NodeId> {
+    pub(crate) fn other_participants(&self, own_id: NodeId) -> Vec<NodeId> {
         let nodes = self.participants.iter().map(|(node, _)| *node);
-        nodes.filter(|node| *node != me).collect()
+        nodes.filter(|node| *node != own_id).collect()
     }
 }
 
 impl Participant {
     /// Marks the recovered in-doubt transactions as in doubt since `now`, the startup time.
     pub(crate) fn reset_vote_times(&mut self, now: Time) {
-        for part in self.transactions.values_mut() {
-            *part.voted_at = now;
+        for participation in self.transactions.values_mut() {
+            *participation.voted_at = now;
         }
     }
 
@@ -159,7 +159,7 @@ impl Participant {
         let in_doubt = self
             .transactions
             .iter()
-            .filter(|(_, part)| part.is_in_doubt());
+            .filter(|(_, participation)| participation.is_in_doubt());
         in_doubt.map(|(transaction, _)| transaction)
     }
 
@@ -181,15 +181,17 @@ impl Participant {
     }
 
     pub(crate) fn oldest_in_doubt(&self) -> Option<Time> {
-        self.in_doubt().map(|(_, part)| *part.voted_at).min()
+        self.in_doubt()
+            .map(|(_, participation)| *participation.voted_at)
+            .min()
     }
 
     /// Summarizes the in-doubt transactions. Excludes read-only ones, which hold no locks.
     pub(crate) fn unresolved(&self) -> Unresolved {
         let prepared = self
             .in_doubt()
-            .filter(|(_, part)| !is_read_only(&part.redo));
-        let vote_times = prepared.map(|(_, part)| *part.voted_at);
+            .filter(|(_, participation)| !is_read_only(&participation.redo));
+        let vote_times = prepared.map(|(_, participation)| *participation.voted_at);
         Unresolved::new(vote_times.clone().count(), vote_times.min())
     }
 }

@@ -19,27 +19,27 @@ use consensus_core::{NodeId, contract::atomic_commit::Outcome, majority};
 /// may have been decided, the newest reported attempt is either that one or a later one with the
 /// same outcome.
 pub(crate) fn evaluate(
-    part: &ParticipantTransaction,
+    participation: &ParticipantTransaction,
     election: &Election,
     quorum_suffices: bool,
     has_timed_out: bool,
     ignores_attempts: bool,
 ) -> Verdict {
     let has_reported = |node: &NodeId| election.reports.contains_key(node);
-    let participants = part.participants.iter().map(|(node, _)| *node);
-    let missing: alloc::vec::Vec<_> = participants
+    let participants = participation.participants.iter().map(|(node, _)| *node);
+    let missing_nodes: alloc::vec::Vec<_> = participants
         .clone()
         .filter(|node| !has_reported(node))
         .collect();
     let reports = participants.filter_map(|node| election.reports.get(&node).copied());
     let report_count = reports.clone().count();
-    if report_count < majority(part.participants.len()) {
+    if report_count < majority(participation.participants.len()) {
         return match has_timed_out {
-            true => Verdict::Blocked(missing),
+            true => Verdict::Blocked(missing_nodes),
             false => Verdict::Wait,
         };
     }
-    if !quorum_suffices && !missing.is_empty() {
+    if !quorum_suffices && !missing_nodes.is_empty() {
         return Verdict::Wait;
     }
     let newest_attempt = reports.clone().map(|report| report.attempt).max();

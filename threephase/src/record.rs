@@ -100,7 +100,7 @@ pub enum Record {
 }
 
 pub(crate) use consensus_core::contract::atomic_commit::{
-    is_read_only_redo as is_read_only, read_only_redo as read_only, resource_redo as own,
+    is_read_only_redo as is_read_only, read_only_redo, resource_redo,
 };
 
 impl Record {

@@ -25,7 +25,7 @@ impl ThreePhase {
                 oldest_live,
             } => {
                 self.forget_before(oldest_live, None);
-                let part = ParticipantTransaction {
+                let participation = ParticipantTransaction {
                     redo,
                     recovered: true,
                     record: OldestRecord::new(lsn),
@@ -34,11 +34,11 @@ impl ThreePhase {
                 // A rewritten record may come after the outcome of its transaction.
                 self.participant
                     .transactions
-                    .get_or_insert_with(transaction, || part);
+                    .get_or_insert_with(transaction, || participation);
             }
             Record::Elected { transaction, epoch } => {
-                if let Some(part) = self.participant.transactions.get_mut(&transaction) {
-                    part.joined_epoch = part.joined_epoch.max(epoch);
+                if let Some(participation) = self.participant.transactions.get_mut(&transaction) {
+                    participation.joined_epoch = participation.joined_epoch.max(epoch);
                 }
             }
             Record::Attempted {
@@ -46,16 +46,16 @@ impl ThreePhase {
                 epoch,
                 outcome,
             } => {
-                if let Some(part) = self.participant.transactions.get_mut(&transaction)
-                    && part.is_in_doubt()
-                    && epoch >= part.attempt_epoch
+                if let Some(participation) = self.participant.transactions.get_mut(&transaction)
+                    && participation.is_in_doubt()
+                    && epoch >= participation.attempt_epoch
                 {
-                    part.state = match outcome {
+                    participation.state = match outcome {
                         Outcome::Commit => State::PreCommitted,
                         Outcome::Abort => State::PreAborted,
                     };
-                    part.attempt_epoch = epoch;
-                    part.joined_epoch = part.joined_epoch.max(epoch);
+                    participation.attempt_epoch = epoch;
+                    participation.joined_epoch = participation.joined_epoch.max(epoch);
                 }
             }
             Record::Decided {
@@ -67,8 +67,9 @@ impl ThreePhase {
                 transaction,
                 participants,
             } => {
-                let live = LiveTransaction::recovered_commit(participants, OldestRecord::new(lsn));
-                self.coordinator.live.insert(transaction, live);
+                let live_transaction =
+                    LiveTransaction::recovered_commit(participants, OldestRecord::new(lsn));
+                self.coordinator.live.insert(transaction, live_transaction);
             }
             Record::End { transaction } => {
                 self.coordinator.live.remove(&transaction);
@@ -85,13 +86,13 @@ impl ThreePhase {
                     },
                     Outcome::Abort => State::Aborted { is_applied: false },
                 };
-                let part = ParticipantTransaction {
+                let participation = ParticipantTransaction {
                     record: OldestRecord::new(lsn),
                     ..ParticipantTransaction::new(transaction, participants, state)
                 };
                 self.participant
                     .transactions
-                    .get_or_insert_with(transaction, || part);
+                    .get_or_insert_with(transaction, || participation);
             }
             Record::Effect {
                 transaction,
@@ -110,8 +111,8 @@ impl ThreePhase {
                     .get_or_insert_with(order, || redo_entry);
             }
             Record::Checkpoint { state, open } => {
-                let redo = &mut self.participant.redo_log;
-                redo.retain(|_, redo_entry| open.contains(&redo_entry.transaction));
+                let redo_log = &mut self.participant.redo_log;
+                redo_log.retain(|_, redo_entry| open.contains(&redo_entry.transaction));
                 self.participant.checkpoint = Some((state, OldestRecord::new(lsn)));
             }
         }
@@ -119,19 +120,19 @@ impl ThreePhase {
 
     fn replay_decision(&mut self, transaction: Transaction, outcome: Outcome, order: u64) {
         self.participant.commit_count = self.participant.commit_count.max(order);
-        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
+        let Some(participation) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
-        if !part.is_in_doubt() {
+        if !participation.is_in_doubt() {
             return;
         }
         match outcome {
             Outcome::Commit => {
-                part.state = State::Committed {
+                participation.state = State::Committed {
                     order,
                     is_applied: true,
                 };
-                let redo = core::mem::take(&mut part.redo);
+                let redo = core::mem::take(&mut participation.redo);
                 if is_read_only(&redo) {
                     return;
                 }
@@ -139,16 +140,16 @@ impl ThreePhase {
                     transaction,
                     redo,
                     is_applied: false,
-                    record: part.record,
+                    record: participation.record,
                 };
                 self.participant.redo_log.insert(order, redo_entry);
             }
             Outcome::Abort => {
                 // The log does not show whether the resource applied the abort. A read-only
                 // resource is not told the outcome.
-                let is_applied = is_read_only(&part.redo);
-                part.state = State::Aborted { is_applied };
-                part.redo = Bytes::new();
+                let is_applied = is_read_only(&participation.redo);
+                participation.state = State::Aborted { is_applied };
+                participation.redo = Bytes::new();
             }
         }
     }
@@ -162,13 +163,13 @@ impl ThreePhase {
         let transactions: Vec<_> = self.participant.transactions.keys().copied().collect();
         for transaction in &transactions {
             // Restore the locks before any request is served.
-            if let Some(part) = self.participant.transactions.get(transaction)
-                && part.is_in_doubt()
-                && !is_read_only(&part.redo)
+            if let Some(participation) = self.participant.transactions.get(transaction)
+                && participation.is_in_doubt()
+                && !is_read_only(&participation.redo)
             {
                 effects.emit(Event::Recovered {
                     transaction: *transaction,
-                    redo: part.redo.clone(),
+                    redo: participation.redo.clone(),
                 });
             }
         }
@@ -179,15 +180,15 @@ impl ThreePhase {
         for transaction in live_transactions {
             self.send_phase_message(transaction, effects);
         }
-        let (boot, me) = (self.boot, self.config.node());
+        let (boot, own_id) = (self.boot, self.config.node());
         let sole_coordinator = self.config.options().coordinator;
         // Announce this incarnation. Coordinators send `CanCommit` only to known incarnations, and
         // all nodes must learn that a coordinator has restarted.
         let members = self.config.members().clone();
-        for node in members.others(me) {
-            if sole_coordinator
-                .is_none_or(|sole_coordinator| sole_coordinator == node || sole_coordinator == me)
-            {
+        for node in members.others(own_id) {
+            if sole_coordinator.is_none_or(|sole_coordinator| {
+                sole_coordinator == node || sole_coordinator == own_id
+            }) {
                 effects.send(node, Message::Hello { boot });
             }
         }
@@ -196,8 +197,8 @@ impl ThreePhase {
     /// Repeats the aborts to the resource, which may not have applied them or may hold a heuristic
     /// commit instead. No node is told that they are finished until the resource confirms.
     fn repeat_aborts(&self, effects: &mut Effects<Self>) {
-        for (transaction, part) in self.participant.transactions.iter() {
-            if part.state == (State::Aborted { is_applied: false }) {
+        for (transaction, participation) in self.participant.transactions.iter() {
+            if participation.state == (State::Aborted { is_applied: false }) {
                 let transaction = *transaction;
                 effects.emit(Event::Abort { transaction });
             }
@@ -218,10 +219,10 @@ impl ThreePhase {
                 redo: redo_entry.redo.clone(),
             });
             // The transaction is not finished until the resource has applied it again.
-            if let Some(part) = self.participant.transactions.get_mut(&transaction)
-                && part.outcome() == Some(Outcome::Commit)
+            if let Some(participation) = self.participant.transactions.get_mut(&transaction)
+                && participation.outcome() == Some(Outcome::Commit)
             {
-                part.state = State::Committed {
+                participation.state = State::Committed {
                     order: *order,
                     is_applied: false,
                 };

@@ -27,24 +27,24 @@ use consensus_core::{
 /// the commit. Otherwise it aborts, which is safe because a coordinator never commits before one
 /// participant has acknowledged the pre-commit.
 pub(crate) fn evaluate(
-    me: NodeId,
+    own_id: NodeId,
     transaction: Transaction,
-    part: &ParticipantTransaction,
+    participation: &ParticipantTransaction,
     election: &Election,
     has_timed_out: bool,
     trusts_recovered_sites: bool,
 ) -> Verdict {
     let has_not_reported = |node: &NodeId| !election.reports.contains_key(node);
-    let participants = part.participants.iter().map(|(node, _)| *node);
-    let missing: alloc::vec::Vec<_> = participants.filter(has_not_reported).collect();
+    let participants = participation.participants.iter().map(|(node, _)| *node);
+    let missing_nodes: alloc::vec::Vec<_> = participants.filter(has_not_reported).collect();
     let coordinator_has_reported =
-        me == transaction.coordinator || !has_not_reported(&transaction.coordinator);
-    if !(has_timed_out || missing.is_empty() && coordinator_has_reported) {
+        own_id == transaction.coordinator || !has_not_reported(&transaction.coordinator);
+    if !(has_timed_out || missing_nodes.is_empty() && coordinator_has_reported) {
         return Verdict::Wait;
     }
-    let is_recovered_candidate = part.recovered && !trusts_recovered_sites;
-    if is_recovered_candidate && !missing.is_empty() {
-        return Verdict::Blocked(missing);
+    let is_recovered_candidate = participation.recovered && !trusts_recovered_sites;
+    if is_recovered_candidate && !missing_nodes.is_empty() {
+        return Verdict::Blocked(missing_nodes);
     }
     let relevant_reports = election.reports.values();
     let mut relevant_reports = relevant_reports

@@ -51,16 +51,16 @@ async fn main() -> ExitCode {
 }
 
 async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
-    let words: Vec<String> = env::args().skip(1).collect();
-    let [dir, addresses, command, words @ ..] = &words[..] else {
+    let args: Vec<String> = env::args().skip(1).collect();
+    let [dir, addresses, command, args @ ..] = &args[..] else {
         return Err(USAGE.into());
     };
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
     let cluster = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
-    if let ("run", [node]) = (&**command, words) {
+    if let ("run", [node]) = (&**command, args) {
         // Log the node's messages, such as leader changes.
-        let log = tracing_subscriber::fmt().with_writer(stderr);
-        log.with_ansi(false).init();
+        let subscriber = tracing_subscriber::fmt().with_writer(stderr);
+        subscriber.with_ansi(false).init();
         let settings = cluster.settings::<Machine>(NodeId(node.parse()?))?;
         let mut node = node::start(settings).await?;
         cluster.keep_renewed(&node);
@@ -68,7 +68,7 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
     }
     // Opening a session waits for the cluster, so await it only after validating the command.
     let store = Store::connect(&cluster);
-    let keys: Vec<Bytes> = words.iter().map(|word| word.clone().into()).collect();
+    let keys: Vec<Bytes> = args.iter().map(|arg| arg.clone().into()).collect();
     match (&**command, &keys[..]) {
         ("put", pairs) if !pairs.is_empty() && pairs.len().is_multiple_of(2) => {
             let (pairs, _) = pairs.as_chunks::<2>();
@@ -84,7 +84,7 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
             Ok(())
         }
         ("move", [from, to, _] | [from, to, _, _]) => {
-            let amount: u32 = words[2].parse()?;
+            let amount: u32 = args[2].parse()?;
             let amount = i64::from(amount);
             let steps = [(from, -amount), (to, amount)].map(|(key, amount)| Step::Add {
                 key: key.clone(),
@@ -92,16 +92,12 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
             });
             let mut steps = Vec::from(steps);
             let mut store = store.await?;
-            if let Some(name) = words.get(3) {
-                steps.extend(
-                    store
-                        .deduplication_steps(name, words[..3].join(" "))
-                        .await?,
-                );
+            if let Some(name) = args.get(3) {
+                steps.extend(store.deduplication_steps(name, args[..3].join(" ")).await?);
             }
             store.transact(steps).await
         }
-        ("rename", [old, new]) => store.await?.rename(old, new).await,
+        ("rename", [old_key, new_key]) => store.await?.rename(old_key, new_key).await,
         _ => Err(USAGE.into()),
     }
 }
@@ -133,13 +129,16 @@ impl Store {
     }
 
     async fn transact(&mut self, steps: Vec<Step>) -> Result<(), Box<dyn Error>> {
-        let shards = Options::<Raft, TwoPhase>::default().shards;
-        let mut concerned: Vec<u16> = steps.iter().map(|s| shard_of(s.key(), shards).0).collect();
-        concerned.sort_unstable();
-        concerned.dedup();
+        let shard_count = Options::<Raft, TwoPhase>::default().shards;
+        let mut involved_shards: Vec<u16> = steps
+            .iter()
+            .map(|s| shard_of(s.key(), shard_count).0)
+            .collect();
+        involved_shards.sort_unstable();
+        involved_shards.dedup();
         match self.call(Operation::Transact { steps }).await? {
             Outcome::Committed { transaction } => {
-                println!("committed at shards {concerned:?} as {transaction}");
+                println!("committed at shards {involved_shards:?} as {transaction}");
                 Ok(())
             }
             Outcome::Refused { reason } => {
@@ -170,35 +169,39 @@ impl Store {
         ];
         let items = self.read(&[key]).await?;
         match items.into_iter().find_map(|item| item.value) {
-            Some(before) => {
-                Err(format!("{name} was moved before: {}", before.escape_ascii()).into())
-            }
+            Some(earlier_description) => Err(format!(
+                "{name} was moved before: {}",
+                earlier_description.escape_ascii()
+            )
+            .into()),
             None => Ok(steps),
         }
     }
 
     /// A transaction that depends on earlier reads. It is rejected if a key has changed since.
-    async fn rename(&mut self, old: &Bytes, new: &Bytes) -> Result<(), Box<dyn Error>> {
-        let items = self.read(&[old.clone(), new.clone()]).await?;
-        let [before, target] = &items[..] else {
+    async fn rename(&mut self, old_key: &Bytes, new_key: &Bytes) -> Result<(), Box<dyn Error>> {
+        let items = self.read(&[old_key.clone(), new_key.clone()]).await?;
+        let [old_item, new_item] = &items[..] else {
             return Err("two keys have two values".into());
         };
-        let Some(value) = before.value.clone() else {
-            return Err(format!("{} has no value", old.escape_ascii()).into());
+        let Some(value) = old_item.value.clone() else {
+            return Err(format!("{} has no value", old_key.escape_ascii()).into());
         };
-        if target.value.is_some() {
-            return Err(format!("{} has a value already", new.escape_ascii()).into());
+        if new_item.value.is_some() {
+            return Err(format!("{} has a value already", new_key.escape_ascii()).into());
         }
         let expect = |key: &Bytes, item: &Item| Step::Expect {
             key: key.clone(),
             version: item.version,
         };
         self.transact(vec![
-            expect(old, before),
-            expect(new, target),
-            Step::Delete { key: old.clone() },
+            expect(old_key, old_item),
+            expect(new_key, new_item),
+            Step::Delete {
+                key: old_key.clone(),
+            },
             Step::Put {
-                key: new.clone(),
+                key: new_key.clone(),
                 value,
             },
         ])

@@ -17,8 +17,8 @@ fn main() -> Result<(), NodeError> {
         let node = Node::create(id, &members, MemoryStore::new(), Options::default())?;
         cluster.insert(id, (node, Ledger::new()));
     }
-    let part = |node, amount: i8| (NodeId(node), vec![amount as u8].into());
-    let (token, work) = (Token(1), vec![part(2, -10), part(3, 10)]);
+    let work_for = |node, amount: i8| (NodeId(node), vec![amount as u8].into());
+    let (token, work) = (Token(1), vec![work_for(2, -10), work_for(3, 10)]);
     let (coordinator, _) = cluster.get_mut(&NodeId(1)).expect("it is running");
     coordinator.request(Request::Begin { token, work });
     while cluster[&NodeId(2)].0.status().in_doubt.is_empty() {
@@ -26,24 +26,24 @@ fn main() -> Result<(), NodeError> {
     }
 
     // The coordinator counts the votes and decides, but crashes before its messages get out.
-    let (mut crashed, _) = cluster.remove(&NodeId(1)).expect("it is running");
-    crashed.step(now, |_, _| {})?;
+    let (mut crashed_node, _) = cluster.remove(&NodeId(1)).expect("it is running");
+    crashed_node.step(now, |_, _| {})?;
     run(&mut cluster, &mut now)?;
     check("blocked without the coordinator", &cluster, [0, 0], 1);
 
-    let restarted = Node::open(NodeId(1), crashed.into_store(), Options::default())?;
-    cluster.insert(NodeId(1), (restarted, Ledger::new()));
+    let restarted_node = Node::open(NodeId(1), crashed_node.into_store(), Options::default())?;
+    cluster.insert(NodeId(1), (restarted_node, Ledger::new()));
     run(&mut cluster, &mut now)?;
     check("after its restart", &cluster, [-10, 10], 0);
     Ok(())
 }
 
-fn check(stage: &str, cluster: &Cluster, balances: [i8; 2], in_doubt: usize) {
+fn check(stage: &str, cluster: &Cluster, balances: [i8; 2], in_doubt_count: usize) {
     for (id, balance) in [2, 3].map(NodeId).into_iter().zip(balances) {
         let (node, ledger) = &cluster[&id];
         assert_eq!(ledger.values().sum::<i8>(), balance);
-        assert_eq!(node.status().in_doubt.len(), in_doubt);
-        println!("{stage}: node {id} has {balance}, with {in_doubt} in doubt");
+        assert_eq!(node.status().in_doubt.len(), in_doubt_count);
+        println!("{stage}: node {id} has {balance}, with {in_doubt_count} in doubt");
     }
 }
 

@@ -39,8 +39,10 @@ impl Algorithm for TwoPhase {
             ),
             ("service", options.service != defaults.service),
         ];
-        let ignored = fields.iter().filter(|(_, is_set)| is_nested && *is_set);
-        ignored.map(|(name, _)| String::from(*name)).collect()
+        let ignored_fields = fields.iter().filter(|(_, is_set)| is_nested && *is_set);
+        ignored_fields
+            .map(|(name, _)| String::from(*name))
+            .collect()
     }
 
     fn named_options() -> Vec<consensus_core::options::NamedOption<Options>> {

@@ -234,9 +234,9 @@ impl Config {
             .is_none_or(|node| node == self.node)
     }
 
-    /// The number of vote rounds that a `Prepare` with `bytes` of work counts as.
-    pub(crate) fn vote_rounds_for_size(&self, bytes: usize) -> u32 {
-        match bytes > LARGE_WORK_BYTES {
+    /// The number of vote rounds that a `Prepare` with `work_bytes` of work counts as.
+    pub(crate) fn vote_rounds_for_size(&self, work_bytes: usize) -> u32 {
+        match work_bytes > LARGE_WORK_BYTES {
             // At most half, because a participant reports that it is still working only in response
             // to a retransmission.
             true => self.options.vote_rounds.div_ceil(2).min(LARGE_WORK_ROUNDS),
@@ -244,29 +244,33 @@ impl Config {
         }
     }
 
-    /// The retransmission timeout for a `Prepare` with `bytes` of work.
-    pub(crate) fn prepare_timeout(&self, bytes: usize) -> RangeInclusive<Duration> {
+    /// The retransmission timeout for a `Prepare` with `work_bytes` of work.
+    pub(crate) fn prepare_timeout(&self, work_bytes: usize) -> RangeInclusive<Duration> {
         let base_timeout = self
             .options
             .resend
-            .saturating_mul(self.vote_rounds_for_size(bytes));
-        backoff(base_timeout.saturating_add(transit_time(bytes)), 0)
+            .saturating_mul(self.vote_rounds_for_size(work_bytes));
+        backoff(base_timeout.saturating_add(transit_time(work_bytes)), 0)
     }
 
     /// Like [`prepare_timeout`](Self::prepare_timeout), for a one-phase commit, which is resent
     /// until the participant responds.
-    pub(crate) fn one_phase_timeout(&self, bytes: usize, round: u32) -> RangeInclusive<Duration> {
-        let transit = transit_time(bytes).saturating_mul(1 << round.min(3));
-        let resend = *backoff(self.options.resend, round).start();
-        let min_timeout = resend.saturating_add(transit);
+    pub(crate) fn one_phase_timeout(
+        &self,
+        work_bytes: usize,
+        round: u32,
+    ) -> RangeInclusive<Duration> {
+        let transit = transit_time(work_bytes).saturating_mul(1 << round.min(3));
+        let resend_timeout = *backoff(self.options.resend, round).start();
+        let min_timeout = resend_timeout.saturating_add(transit);
         min_timeout..=min_timeout.saturating_mul(2)
     }
 }
 
 /// The transit time allowed for large work: 1 ms per KiB, as on an 8 Mbit/s link.
-const fn transit_time(bytes: usize) -> Duration {
-    match bytes > LARGE_WORK_BYTES {
-        true => Duration::from_millis((bytes >> 10) as u64),
+const fn transit_time(work_bytes: usize) -> Duration {
+    match work_bytes > LARGE_WORK_BYTES {
+        true => Duration::from_millis((work_bytes >> 10) as u64),
         false => Duration::ZERO,
     }
 }

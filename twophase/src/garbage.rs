@@ -27,7 +27,7 @@ impl OldestRecord {
 
     /// Adds a dependency on the record at `lsn`.
     pub(crate) fn depend_on(&mut self, lsn: Lsn) {
-        self.0 = IgnoredInEq(Some(self.0.map_or(lsn, |oldest| oldest.min(lsn))));
+        self.0 = IgnoredInEq(Some(self.0.map_or(lsn, |oldest_lsn| oldest_lsn.min(lsn))));
     }
 
     pub(crate) const fn lsn(self) -> Option<Lsn> {
@@ -35,7 +35,7 @@ impl OldestRecord {
     }
 
     fn is_before(self, before_lsn: Lsn) -> bool {
-        self.0.is_some_and(|oldest| oldest < before_lsn)
+        self.0.is_some_and(|oldest_lsn| oldest_lsn < before_lsn)
     }
 }
 
@@ -43,8 +43,8 @@ impl OldestRecord {
 impl TwoPhase {
     /// Whether the coordinator of `transaction` is known to have forgotten it.
     pub(crate) fn is_forgotten_by_coordinator(&self, transaction: Transaction) -> bool {
-        let oldest = self.participant.oldest_live.get(&transaction.coordinator);
-        oldest.is_some_and(|oldest| transaction < *oldest)
+        let oldest_live = self.participant.oldest_live.get(&transaction.coordinator);
+        oldest_live.is_some_and(|oldest_live| transaction < *oldest_live)
     }
 
     /// Discards the finished transactions before `oldest_live`, which their coordinator has
@@ -58,31 +58,32 @@ impl TwoPhase {
         let watermark = watermarks.entry(coordinator).or_insert(oldest_live);
         *watermark = oldest_live.max(*watermark);
         let lower_bound = transaction_lower_bound(coordinator, Boot(0));
-        let obsolete: Vec<_> = self
+        let obsolete_transactions: Vec<_> = self
             .participant
             .parts
             .range(lower_bound..oldest_live)
             .take(FORGET_BATCH_SIZE)
-            .filter(|(_, part)| part.is_finished())
+            .filter(|(_, participation)| participation.is_finished())
             .map(|(transaction, _)| *transaction)
             .collect();
-        for transaction in obsolete {
+        for transaction in obsolete_transactions {
             self.participant.forget(transaction);
         }
         let aborts = &mut self.participant.unilateral_aborts;
-        while let Some((aborted, _)) = aborts.range(lower_bound..oldest_live).next() {
-            let aborted = *aborted;
-            aborts.remove(&aborted);
+        while let Some((aborted_transaction, _)) = aborts.range(lower_bound..oldest_live).next() {
+            let aborted_transaction = *aborted_transaction;
+            aborts.remove(&aborted_transaction);
         }
         let aborts = &mut self.participant.unconfirmed_aborts;
-        while let Some(aborted) = aborts.range(lower_bound..oldest_live).next().copied() {
-            aborts.remove(&aborted);
+        while let Some(aborted_transaction) = aborts.range(lower_bound..oldest_live).next().copied()
+        {
+            aborts.remove(&aborted_transaction);
         }
     }
 
     /// Like [`Self::forget_before`], for one transaction that has just finished.
     pub(crate) fn forget_if_obsolete(&mut self, transaction: Transaction) {
-        let is_finished = |part: &Part| part.is_finished();
+        let is_finished = |participation: &Part| participation.is_finished();
         if self.is_forgotten_by_coordinator(transaction)
             && self
                 .participant
@@ -112,31 +113,31 @@ impl TwoPhase {
             .redo
             .iter()
             .filter(|(_, redo_entry)| redo_entry.is_applied);
-        let covered = applied_commits.map(|(order, _)| *order).collect();
-        participant.pending_checkpoint = Some((state, covered));
+        let covered_orders = applied_commits.map(|(order, _)| *order).collect();
+        participant.pending_checkpoint = Some((state, covered_orders));
         true
     }
 
     /// Logs the pending checkpoint. Commits since it was accepted are listed as open.
     pub(crate) fn log_checkpoint(&mut self, effects: &mut Effects<Self>) {
         let participant = &mut self.participant;
-        let Some((state, covered)) = participant.pending_checkpoint.take() else {
+        let Some((state, covered_orders)) = participant.pending_checkpoint.take() else {
             return;
         };
-        let redo = &mut participant.redo;
+        let redo_log = &mut participant.redo;
         // Both are sorted, so one pass suffices.
-        let mut covered = covered.into_iter().peekable();
-        redo.retain(|order, _| {
-            while covered.next_if(|next| *next < order).is_some() {}
-            covered.peek() != Some(&order)
+        let mut covered_orders = covered_orders.into_iter().peekable();
+        redo_log.retain(|order, _| {
+            while covered_orders.next_if(|next| *next < order).is_some() {}
+            covered_orders.peek() != Some(&order)
         });
         participant
             .heuristic_commits
-            .retain(|_, order| redo.contains_key(order));
-        let open = self.participant.open_commits();
+            .retain(|_, order| redo_log.contains_key(order));
+        let open_commits = self.participant.open_commits();
         let record = OldestRecord::new(effects.persist_lazily(Record::Checkpoint {
             state: state.clone(),
-            open,
+            open: open_commits,
         }));
         self.participant.checkpoint = Some((state, record));
     }
@@ -149,8 +150,10 @@ impl Participant {
     }
 
     pub(crate) fn open_commits(&self) -> Vec<Transaction> {
-        let open = self.redo.values();
-        open.map(|redo_entry| redo_entry.transaction).collect()
+        let redo_entries = self.redo.values();
+        redo_entries
+            .map(|redo_entry| redo_entry.transaction)
+            .collect()
     }
 }
 
@@ -169,11 +172,11 @@ impl TwoPhase {
     /// Rewrites the live records below `before_lsn`, a few per call, and releases that log prefix once
     /// none is left.
     pub(crate) fn on_reclaim(&mut self, before_lsn: Lsn, effects: &mut Effects<Self>) {
-        let mut budget = self.config.options().reclaim_step;
-        let all_rewritten = self.rewrite_decisions(before_lsn, &mut budget, effects)
-            && self.rewrite_in_doubt(before_lsn, &mut budget, effects)
-            && self.rewrite_outcomes(before_lsn, &mut budget, effects)
-            && self.rewrite_checkpoint_and_redo(before_lsn, &mut budget, effects);
+        let mut record_budget = self.config.options().reclaim_step;
+        let all_rewritten = self.rewrite_decisions(before_lsn, &mut record_budget, effects)
+            && self.rewrite_in_doubt(before_lsn, &mut record_budget, effects)
+            && self.rewrite_outcomes(before_lsn, &mut record_budget, effects)
+            && self.rewrite_checkpoint_and_redo(before_lsn, &mut record_budget, effects);
         if all_rewritten {
             effects.release(before_lsn);
         }
@@ -182,14 +185,14 @@ impl TwoPhase {
     fn rewrite_decisions(
         &mut self,
         before_lsn: Lsn,
-        budget: &mut usize,
+        record_budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
-        for (transaction, live) in self.coordinator.live.iter_mut() {
-            if !live.oldest_record.is_before(before_lsn) {
+        for (transaction, live_transaction) in self.coordinator.live.iter_mut() {
+            if !live_transaction.oldest_record.is_before(before_lsn) {
                 continue;
             }
-            let record = match &live.phase {
+            let record = match &live_transaction.phase {
                 Phase::Collecting { participants, .. } => Record::Collecting {
                     transaction: *transaction,
                     participants: participants.iter().map(|(node, _)| *node).collect(),
@@ -201,15 +204,15 @@ impl TwoPhase {
                 } => Record::Decided {
                     transaction: *transaction,
                     outcome: *outcome,
-                    presumption: live.presumption,
+                    presumption: live_transaction.presumption,
                     participants: unacknowledged.iter().collect(),
                 },
                 Phase::Greeting { .. } | Phase::Delegated { .. } => continue,
             };
-            if !try_spend_budget(budget) {
+            if !try_spend_budget(record_budget) {
                 return false;
             }
-            live.oldest_record = OldestRecord::new(effects.persist_lazily(record));
+            live_transaction.oldest_record = OldestRecord::new(effects.persist_lazily(record));
         }
         true
     }
@@ -217,7 +220,7 @@ impl TwoPhase {
     fn rewrite_in_doubt(
         &mut self,
         before_lsn: Lsn,
-        budget: &mut usize,
+        record_budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
         let Participant {
@@ -227,34 +230,31 @@ impl TwoPhase {
             ..
         } = &mut self.participant;
         for transaction in in_doubt.iter().copied() {
-            let Some(part) = parts.get_mut(&transaction) else {
+            let Some(participation) = parts.get_mut(&transaction) else {
                 continue;
             };
-            let heuristic = match part.state {
+            let heuristic_decision = match participation.state {
                 State::Heuristic { outcome, order, .. } => Some((outcome, order)),
                 _ => None,
             };
-            let (State::Prepared(prepared)
-            | State::Heuristic {
-                in_doubt_state: prepared,
-                ..
-            }) = &mut part.state
+            let (State::Prepared(in_doubt_state) | State::Heuristic { in_doubt_state, .. }) =
+                &mut participation.state
             else {
                 continue;
             };
-            if !prepared.record.is_before(before_lsn) {
+            if !in_doubt_state.record.is_before(before_lsn) {
                 continue;
             }
-            if !try_spend_budget(budget) {
+            if !try_spend_budget(record_budget) {
                 return false;
             }
-            prepared.record = OldestRecord::new(effects.persist_lazily(Record::Prepared {
+            in_doubt_state.record = OldestRecord::new(effects.persist_lazily(Record::Prepared {
                 transaction,
-                presumption: part.presumption,
-                participants: part.participants.clone(),
-                redo: prepared.redo.clone(),
+                presumption: participation.presumption,
+                participants: participation.participants.clone(),
+                redo: in_doubt_state.redo.clone(),
             }));
-            if let Some((outcome, order)) = heuristic {
+            if let Some((outcome, order)) = heuristic_decision {
                 effects.persist_lazily(Record::ByHand {
                     transaction,
                     outcome,
@@ -272,15 +272,17 @@ impl TwoPhase {
     fn rewrite_outcomes(
         &mut self,
         before_lsn: Lsn,
-        budget: &mut usize,
+        record_budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
-        for (transaction, (heuristic, actual, record)) in &mut self.participant.damage {
+        for (transaction, (heuristic_outcome, actual_outcome, record)) in
+            &mut self.participant.damage
+        {
             if record.is_before(before_lsn) {
                 *record = OldestRecord::new(effects.persist_lazily(Record::Damage {
                     transaction: *transaction,
-                    by_hand: *heuristic,
-                    truth: *actual,
+                    by_hand: *heuristic_outcome,
+                    truth: *actual_outcome,
                 }));
             }
         }
@@ -288,20 +290,20 @@ impl TwoPhase {
             if !record.is_before(before_lsn) {
                 continue;
             }
-            if !try_spend_budget(budget) {
+            if !try_spend_budget(record_budget) {
                 return false;
             }
             let transaction = *transaction;
             *record = OldestRecord::new(effects.persist_lazily(Record::Aborted { transaction }));
         }
         let Participant { parts, redo, .. } = &mut self.participant;
-        for (transaction, part) in parts.iter_mut() {
+        for (transaction, participation) in parts.iter_mut() {
             let State::Committed {
                 one_phase: true,
                 order,
                 decision_record,
                 ..
-            } = &mut part.state
+            } = &mut participation.state
             else {
                 continue;
             };
@@ -309,7 +311,7 @@ impl TwoPhase {
             if !decision_record.is_before(before_lsn) || redo.contains_key(order) {
                 continue;
             }
-            if !try_spend_budget(budget) {
+            if !try_spend_budget(record_budget) {
                 return false;
             }
             *decision_record = OldestRecord::new(effects.persist_lazily(Record::Committed {
@@ -324,10 +326,10 @@ impl TwoPhase {
     fn rewrite_checkpoint_and_redo(
         &mut self,
         before_lsn: Lsn,
-        budget: &mut usize,
+        record_budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
-        let open = self.participant.open_commits();
+        let open_commits = self.participant.open_commits();
         if let Some((state, record)) = &mut self.participant.checkpoint
             && record.is_before(before_lsn)
         {
@@ -335,7 +337,7 @@ impl TwoPhase {
             // rewritten after this record anyway.
             *record = OldestRecord::new(effects.persist_lazily(Record::Checkpoint {
                 state: state.clone(),
-                open,
+                open: open_commits,
             }));
         }
         let Participant { parts, redo, .. } = &mut self.participant;
@@ -352,15 +354,17 @@ impl TwoPhase {
                 redo_entry.record = in_doubt_state.record;
                 continue;
             }
-            if !try_spend_budget(budget) {
+            if !try_spend_budget(record_budget) {
                 return false;
             }
             redo_entry.record = OldestRecord::NONE;
             if redo_entry.is_contradicted {
                 // Without this abort, recovery would conclude from the commit record that the
                 // heuristic decision was right.
-                let aborted = Record::Aborted { transaction };
-                redo_entry.record.depend_on(effects.persist_lazily(aborted));
+                let abort_record = Record::Aborted { transaction };
+                redo_entry
+                    .record
+                    .depend_on(effects.persist_lazily(abort_record));
             }
             redo_entry
                 .record

@@ -74,19 +74,19 @@ pub struct TwoPhaseInvariants {
 
 impl History {
     fn outcome(&self) -> Option<Outcome> {
-        let committed = self.committed.difference(&self.heuristic_nodes).next();
-        self.decision.or(committed.map(|_| Outcome::Commit))
+        let committed_node = self.committed.difference(&self.heuristic_nodes).next();
+        self.decision.or(committed_node.map(|_| Outcome::Commit))
     }
 
     fn disagreement(&self) -> Option<String> {
-        let committed = self.committed.difference(&self.heuristic_nodes).next();
-        let aborted = self.aborted.difference(&self.heuristic_nodes).next();
-        let contradicting = match self.decision {
-            Some(Outcome::Commit) => aborted,
-            Some(Outcome::Abort) => committed,
-            None => aborted.filter(|_| committed.is_some()),
+        let committed_node = self.committed.difference(&self.heuristic_nodes).next();
+        let aborted_node = self.aborted.difference(&self.heuristic_nodes).next();
+        let contradicting_node = match self.decision {
+            Some(Outcome::Commit) => aborted_node,
+            Some(Outcome::Abort) => committed_node,
+            None => aborted_node.filter(|_| committed_node.is_some()),
         };
-        contradicting.map(|node| {
+        contradicting_node.map(|node| {
             format!(
                 "decided {:?}, committed at {:?}, aborted at {:?}; node {node} is in the wrong",
                 self.decision, self.committed, self.aborted
@@ -96,13 +96,13 @@ impl History {
 
     /// A participant that must acknowledge the decision but has not logged the outcome yet.
     fn lagging_participant(&self) -> Option<NodeId> {
-        let agreeing = match self.decision {
+        let agreeing_nodes = match self.decision {
             Some(Outcome::Commit) => &self.committed,
             Some(Outcome::Abort) | None => &self.aborted,
         };
-        let mut outstanding = self.required_acks().iter().copied();
-        outstanding.find(|node| {
-            !agreeing.contains(node)
+        let mut required_ackers = self.required_acks().iter().copied();
+        required_ackers.find(|node| {
+            !agreeing_nodes.contains(node)
                 && !self.heuristic_nodes.contains(node)
                 && !self.no_voters.contains_key(node)
         })

@@ -83,8 +83,8 @@ impl Protocol for TwoPhase {
                 self.start(effects);
             }
             Input::Receive { from, message } => {
-                let me = self.config.node();
-                if from == me || !self.config.members().contains(from) {
+                let own_id = self.config.node();
+                if from == own_id || !self.config.members().contains(from) {
                     self.counters.refused.strangers += 1;
                 } else {
                     self.receive(from, message, effects);
@@ -102,7 +102,7 @@ impl Protocol for TwoPhase {
             // messages depend only on earlier records of the same log.
             Input::Durable(_) => {}
             Input::Unreachable(node) => self.on_unreachable(node, effects),
-            Input::Reclaim(before) => self.on_reclaim(before, effects),
+            Input::Reclaim(before_lsn) => self.on_reclaim(before_lsn, effects),
         }
         while let Some(message) = self.local_messages.pop_front() {
             self.receive(self.config.node(), message, effects);

@@ -8,7 +8,7 @@ use crate::{
     message::RESTARTED_REASON,
     participant::next_commit_order,
     participant_state::{Part, State},
-    record::own,
+    record::resource_redo,
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -29,7 +29,7 @@ impl TwoPhase {
             .participant
             .parts
             .get(&transaction)
-            .map(|part| &part.state)
+            .map(|participation| &participation.state)
         {
             Some(
                 State::Committed {
@@ -80,15 +80,17 @@ impl TwoPhase {
         boot: Boot,
         effects: &mut Effects<Self>,
     ) {
-        let is_working = |part: &Part| matches!(part.state, State::Working { one_phase: true });
+        let is_working = |participation: &Part| {
+            matches!(participation.state, State::Working { one_phase: true })
+        };
         let older_id_range = transaction_lower_bound(coordinator, Boot(0))
             ..transaction_lower_bound(coordinator, boot);
         let older_transactions = self.participant.parts.range(older_id_range);
-        let abandoned: Vec<Transaction> = older_transactions
-            .filter(|(_, part)| is_working(part))
+        let abandoned_transactions: Vec<Transaction> = older_transactions
+            .filter(|(_, participation)| is_working(participation))
             .map(|(transaction, _)| *transaction)
             .collect();
-        for transaction in abandoned {
+        for transaction in abandoned_transactions {
             self.abort(transaction, effects);
         }
     }
@@ -100,32 +102,32 @@ impl TwoPhase {
         vote: Vote,
         effects: &mut Effects<Self>,
     ) {
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
+        let Some(participation) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
         match vote {
             Vote::Yes { redo } => {
-                let redo = own(redo);
-                let order = next_commit_order(&mut self.participant.commit_count);
+                let redo = resource_redo(redo);
+                let commit_order = next_commit_order(&mut self.participant.commit_count);
                 let record = OldestRecord::new(effects.persist(Record::Committed {
                     transaction,
-                    order,
+                    order: commit_order,
                     redo: Some(redo.clone()),
                 }));
-                part.state = State::Committed {
-                    order,
+                participation.state = State::Committed {
+                    order: commit_order,
                     one_phase: true,
                     is_applied: false,
                     decision_record: record,
                 };
-                self.apply_commit(transaction, order, redo, record, effects);
+                self.apply_commit(transaction, commit_order, redo, record, effects);
             }
             Vote::ReadOnly => {
-                part.state = State::ReadOnly;
+                participation.state = State::ReadOnly;
                 self.send_one_phase_outcome(transaction, Outcome::Commit, Bytes::new(), effects);
             }
             Vote::No { reason } => {
-                part.state = State::VotedNo {
+                participation.state = State::VotedNo {
                     reason: reason.clone(),
                 };
                 self.send_one_phase_outcome(transaction, Outcome::Abort, reason, effects);

@@ -5,7 +5,7 @@ use crate::{
     garbage::OldestRecord,
     message::BUSY_REASON,
     participant_state::{InDoubtState, Part, Participant, RedoEntry, State},
-    record::{is_read_only, own, read_only},
+    record::{is_read_only, read_only_redo, resource_redo},
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -24,8 +24,8 @@ impl TwoPhase {
         presumption: Presumption,
         effects: &mut Effects<Self>,
     ) {
-        if let Some(part) = self.participant.parts.get(&transaction) {
-            return match part.vote_to_repeat() {
+        if let Some(participation) = self.participant.parts.get(&transaction) {
+            return match participation.vote_to_repeat() {
                 Some(vote) => self.send_vote(transaction, vote, effects),
                 // Still working. The coordinator keeps waiting as long as it gets this response.
                 None => self.send_or_queue_local(
@@ -35,8 +35,8 @@ impl TwoPhase {
                 ),
             };
         }
-        let me = self.config.node();
-        let Some((_, boot)) = participants.iter().find(|(node, _)| *node == me) else {
+        let own_id = self.config.node();
+        let Some((_, boot)) = participants.iter().find(|(node, _)| *node == own_id) else {
             self.counters.refused.foreign_transactions += 1;
             return;
         };
@@ -78,15 +78,15 @@ impl TwoPhase {
         state: State,
         effects: &mut Effects<Self>,
     ) {
-        let part = Part {
+        let participation = Part {
             presumption,
             participants,
             state,
         };
-        self.participant.parts.insert(transaction, part);
+        self.participant.parts.insert(transaction, participation);
         // The request to the resource depends on no record and does not bind this node.
-        let justification = Early::Authority(Lsn::ZERO);
-        effects.emit_early(Event::Prepare { transaction, work }, justification);
+        let early_send_reason = Early::Authority(Lsn::ZERO);
+        effects.emit_early(Event::Prepare { transaction, work }, early_send_reason);
     }
 
     /// Maximum number of transactions that the participant tracks, in flight and retained.
@@ -114,28 +114,30 @@ impl TwoPhase {
         vote: Vote,
         effects: &mut Effects<Self>,
     ) {
-        let part = self.participant.parts.get_mut(&transaction);
-        let Some(part) = part.filter(|part| matches!(part.state, State::Working { .. })) else {
+        let participation = self.participant.parts.get_mut(&transaction);
+        let Some(participation) = participation
+            .filter(|participation| matches!(participation.state, State::Working { .. }))
+        else {
             // The transaction was aborted in the meantime, or no vote was requested.
             return;
         };
-        if let State::Working { one_phase: true } = part.state {
+        if let State::Working { one_phase: true } = participation.state {
             return self.decide_one_phase(transaction, vote, effects);
         }
-        let presumes_nothing = part.presumption == Presumption::Nothing;
+        let presumes_nothing = participation.presumption == Presumption::Nothing;
         // Whether a read-only participant skips the second phase.
         let skips_second_phase = self.config.options().read_only && !presumes_nothing;
         match vote {
-            Vote::Yes { redo } => self.prepare(transaction, own(redo), effects),
+            Vote::Yes { redo } => self.prepare(transaction, resource_redo(redo), effects),
             Vote::ReadOnly if !skips_second_phase => {
-                self.prepare(transaction, read_only(), effects)
+                self.prepare(transaction, read_only_redo(), effects)
             }
             Vote::ReadOnly => {
-                part.state = State::ReadOnly;
+                participation.state = State::ReadOnly;
                 self.send_vote(transaction, Ballot::ReadOnly, effects);
             }
             Vote::No { reason } => {
-                part.state = State::VotedNo {
+                participation.state = State::VotedNo {
                     reason: reason.clone(),
                 };
                 self.send_vote(transaction, Ballot::No(reason), effects);
@@ -144,16 +146,16 @@ impl TwoPhase {
     }
 
     fn prepare(&mut self, transaction: Transaction, redo: Bytes, effects: &mut Effects<Self>) {
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
+        let Some(participation) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
         let oldest_record = OldestRecord::new(effects.persist(Record::Prepared {
             transaction,
-            presumption: part.presumption,
-            participants: part.participants.clone(),
+            presumption: participation.presumption,
+            participants: participation.participants.clone(),
             redo: redo.clone(),
         }));
-        part.state = State::Prepared(InDoubtState {
+        participation.state = State::Prepared(InDoubtState {
             redo,
             record: oldest_record,
             since: self.now,
@@ -184,7 +186,7 @@ impl TwoPhase {
         presumption: Presumption,
         effects: &mut Effects<Self>,
     ) {
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
+        let Some(participation) = self.participant.parts.get_mut(&transaction) else {
             return self.on_decision_for_unknown_transaction(
                 transaction,
                 outcome,
@@ -193,7 +195,7 @@ impl TwoPhase {
             );
         };
         if outcome == Outcome::Abort
-            && let State::Aborted { is_applied } = &mut part.state
+            && let State::Aborted { is_applied } = &mut participation.state
             && self.participant.unconfirmed_aborts.remove(&transaction)
         {
             // An acknowledgement asserts that the resource holds nothing of the transaction, so
@@ -201,7 +203,7 @@ impl TwoPhase {
             *is_applied = false;
             return effects.emit(Event::Abort { transaction });
         }
-        match (&part.state, outcome) {
+        match (&participation.state, outcome) {
             (State::Prepared(_), Outcome::Commit) => self.commit(transaction, effects),
             (State::Prepared(_) | State::Working { one_phase: false }, Outcome::Abort) => {
                 self.abort(transaction, effects);
@@ -212,7 +214,7 @@ impl TwoPhase {
             // These votes exist only in memory. Log the abort if the coordinator waits for an
             // acknowledgement.
             (State::VotedNo { .. } | State::ReadOnly, Outcome::Abort) => {
-                part.state = State::Aborted { is_applied: true };
+                participation.state = State::Aborted { is_applied: true };
                 self.record_abort(transaction, presumption, effects);
             }
             (State::Committed { is_applied, .. }, Outcome::Commit)
@@ -251,23 +253,23 @@ impl TwoPhase {
         // A full participant still accepts the abort of each coordinator's oldest transaction.
         // Until that is acknowledged, the coordinator's `oldest_live` cannot advance and this node
         // can discard nothing newer, so both would wait forever.
-        let oldest = self.participant.oldest_live.get(&transaction.coordinator);
+        let oldest_live = self.participant.oldest_live.get(&transaction.coordinator);
         let is_full = self.participant.parts.len() as u64 >= self.parts_max();
-        if is_full && oldest != Some(&transaction) {
+        if is_full && oldest_live != Some(&transaction) {
             // The coordinator will resend the decision.
             return;
         }
         // An earlier incarnation may have prepared the transaction. Its records may have been
         // released since, and the resource may hold a heuristic commit.
         let must_ask_resource = presumption.acknowledges(Outcome::Abort) && self.boot > Boot(1);
-        let part = Part {
+        let participation = Part {
             presumption,
             participants: Vec::new(),
             state: State::Aborted {
                 is_applied: !must_ask_resource,
             },
         };
-        self.participant.parts.insert(transaction, part);
+        self.participant.parts.insert(transaction, participation);
         if !must_ask_resource {
             return self.record_abort(transaction, presumption, effects);
         }
@@ -304,40 +306,43 @@ impl TwoPhase {
     }
 
     fn commit(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
+        let Some(participation) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
-        let State::Prepared(prepared) = &mut part.state else {
+        let State::Prepared(in_doubt_state) = &mut participation.state else {
             return;
         };
-        let (redo, oldest_record) = (core::mem::take(&mut prepared.redo), prepared.record);
-        let order = next_commit_order(&mut self.participant.commit_count);
-        part.state = State::Committed {
-            order,
+        let (redo, oldest_record) = (
+            core::mem::take(&mut in_doubt_state.redo),
+            in_doubt_state.record,
+        );
+        let commit_order = next_commit_order(&mut self.participant.commit_count);
+        participation.state = State::Committed {
+            order: commit_order,
             one_phase: false,
             is_applied: false,
             decision_record: OldestRecord::NONE,
         };
         self.participant.in_doubt.remove(&transaction);
-        let forced = part.presumption.acknowledges(Outcome::Commit);
+        let must_force = participation.presumption.acknowledges(Outcome::Commit);
         let record = Record::Committed {
             transaction,
-            order,
+            order: commit_order,
             redo: None,
         };
-        match forced {
+        match must_force {
             true => effects.persist(record),
             // If the record is lost, this participant inquires again.
             false => effects.persist_lazily(record),
         };
         effects.cancel_timer(Timer::Outcome(transaction));
-        self.apply_commit(transaction, order, redo, oldest_record, effects);
+        self.apply_commit(transaction, commit_order, redo, oldest_record, effects);
     }
 
     pub(crate) fn apply_commit(
         &mut self,
         transaction: Transaction,
-        order: u64,
+        commit_order: u64,
         redo: Bytes,
         oldest_record: OldestRecord,
         effects: &mut Effects<Self>,
@@ -352,22 +357,22 @@ impl TwoPhase {
             is_contradicted: false,
             record: oldest_record,
         };
-        self.participant.redo.insert(order, redo_entry);
+        self.participant.redo.insert(commit_order, redo_entry);
         effects.emit(Event::Commit { transaction, redo });
     }
 
     pub(crate) fn abort(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
+        let Some(participation) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
-        let (was_prepared, was_read_only) = match &part.state {
-            State::Prepared(prepared) => (true, is_read_only(&prepared.redo)),
+        let (was_prepared, was_read_only) = match &participation.state {
+            State::Prepared(in_doubt_state) => (true, is_read_only(&in_doubt_state.redo)),
             _ => (false, false),
         };
-        part.state = State::Aborted { is_applied: false };
+        participation.state = State::Aborted { is_applied: false };
         self.participant.in_doubt.remove(&transaction);
         let record = Record::Aborted { transaction };
-        if part.presumption.acknowledges(Outcome::Abort) {
+        if participation.presumption.acknowledges(Outcome::Abort) {
             effects.persist(record);
         } else if was_prepared {
             effects.persist_lazily(record);
@@ -387,23 +392,32 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) {
         self.participant.unconfirmed_aborts.remove(&transaction);
-        let part = self.participant.parts.get(&transaction);
-        let order = match part.map(|part| &part.state) {
-            Some(State::Committed { order, .. } | State::Heuristic { order, .. }) => Some(*order),
+        let participation = self.participant.parts.get(&transaction);
+        let commit_order = match participation.map(|participation| &participation.state) {
+            Some(
+                State::Committed {
+                    order: commit_order,
+                    ..
+                }
+                | State::Heuristic {
+                    order: commit_order,
+                    ..
+                },
+            ) => Some(*commit_order),
             _ => self
                 .participant
                 .heuristic_commits
                 .get(&transaction)
                 .copied(),
         };
-        if let Some(order) = order {
-            self.participant.mark_redo_applied(order, durability);
+        if let Some(commit_order) = commit_order {
+            self.participant.mark_redo_applied(commit_order, durability);
         }
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
+        let Some(participation) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
-        let presumption = part.presumption;
-        match &mut part.state {
+        let presumption = participation.presumption;
+        match &mut participation.state {
             State::Committed {
                 is_applied,
                 one_phase: false,
@@ -455,19 +469,25 @@ pub(crate) const fn next_commit_order(commit_count: &mut u64) -> u64 {
 impl Participant {
     /// Marks the transaction's heuristic commit, if any, as wrong.
     pub(crate) fn mark_heuristic_commit_wrong(&mut self, transaction: Transaction) {
-        let order = self.heuristic_commits.get(&transaction);
-        if let Some(redo_entry) = order.and_then(|order| self.redo.get_mut(*order)) {
+        let commit_order = self.heuristic_commits.get(&transaction);
+        if let Some(redo_entry) =
+            commit_order.and_then(|commit_order| self.redo.get_mut(*commit_order))
+        {
             redo_entry.is_contradicted = true;
         }
     }
 
     pub(crate) fn was_aborted_heuristically(&self, transaction: Transaction) -> bool {
         let damage = self.damage.get(&transaction);
-        let heuristic = match self.parts.get(&transaction).map(|part| &part.state) {
+        let heuristic_outcome = match self
+            .parts
+            .get(&transaction)
+            .map(|participation| &participation.state)
+        {
             Some(State::Heuristic { outcome, .. }) => Some(*outcome),
-            _ => damage.map(|(heuristic, ..)| *heuristic),
+            _ => damage.map(|(heuristic_outcome, ..)| *heuristic_outcome),
         };
-        heuristic == Some(Outcome::Abort)
+        heuristic_outcome == Some(Outcome::Abort)
             || self.acknowledged_heuristic_aborts.contains(&transaction)
     }
 
@@ -481,15 +501,15 @@ impl Participant {
         damage.is_some()
     }
 
-    fn mark_redo_applied(&mut self, order: u64, durability: Kept) {
+    fn mark_redo_applied(&mut self, commit_order: u64, durability: Kept) {
         match durability {
             Kept::Resource => {
-                if let Some(redo_entry) = self.redo.remove(order) {
+                if let Some(redo_entry) = self.redo.remove(commit_order) {
                     self.heuristic_commits.remove(&redo_entry.transaction);
                 }
             }
             Kept::Log => {
-                if let Some(redo_entry) = self.redo.get_mut(order) {
+                if let Some(redo_entry) = self.redo.get_mut(commit_order) {
                     redo_entry.is_applied = true;
                 }
             }

@@ -146,8 +146,8 @@ impl RedoLog {
 
     pub(crate) fn insert(&mut self, order: u64, entry: RedoEntry) {
         self.bytes += entry.redo.len();
-        if let Some(replaced) = self.entries.insert(order, entry) {
-            self.bytes -= replaced.redo.len();
+        if let Some(replaced_entry) = self.entries.insert(order, entry) {
+            self.bytes -= replaced_entry.redo.len();
         }
     }
 
@@ -190,7 +190,10 @@ impl Part {
 impl Participant {
     /// Scans all parts for in-doubt transactions.
     fn scan_in_doubt(&self) -> impl Iterator<Item = &Transaction> {
-        let in_doubt = self.parts.iter().filter(|(_, part)| part.is_in_doubt());
+        let in_doubt = self
+            .parts
+            .iter()
+            .filter(|(_, participation)| participation.is_in_doubt());
         in_doubt.map(|(transaction, _)| transaction)
     }
 
@@ -205,14 +208,11 @@ impl Participant {
 
     /// Marks the recovered in-doubt transactions as in doubt since `now`, the startup time.
     pub(crate) fn mark_in_doubt(&mut self, now: Time) {
-        for part in self.parts.values_mut() {
-            if let State::Prepared(prepared)
-            | State::Heuristic {
-                in_doubt_state: prepared,
-                ..
-            } = &mut part.state
+        for participation in self.parts.values_mut() {
+            if let State::Prepared(in_doubt_state) | State::Heuristic { in_doubt_state, .. } =
+                &mut participation.state
             {
-                *prepared.since = now;
+                *in_doubt_state.since = now;
             }
         }
     }
@@ -224,25 +224,30 @@ impl Participant {
     }
 
     pub(crate) fn in_doubt_since(&self) -> Option<Time> {
-        let prepare_times = self.in_doubt_parts().filter_map(|part| match &part.state {
-            State::Prepared(prepared)
-            | State::Heuristic {
-                in_doubt_state: prepared,
-                ..
-            } => Some(*prepared.since),
-            _ => None,
-        });
+        let prepare_times = self
+            .in_doubt_parts()
+            .filter_map(|participation| match &participation.state {
+                State::Prepared(in_doubt_state) | State::Heuristic { in_doubt_state, .. } => {
+                    Some(*in_doubt_state.since)
+                }
+                _ => None,
+            });
         prepare_times.min()
     }
 
     /// Summarizes the in-doubt transactions that hold locks. Excludes read-only transactions and
     /// those with a heuristic decision.
     pub(crate) fn unresolved(&self) -> Unresolved {
-        let prepare_times = self.in_doubt_parts().filter_map(|part| match &part.state {
-            State::Prepared(prepared) if !is_read_only(&prepared.redo) => Some(*prepared.since),
-            _ => None,
-        });
-        let (count, since) = (prepare_times.clone().count(), prepare_times.min());
-        Unresolved::new(count, since).with_damage(self.damage.len())
+        let prepare_times = self
+            .in_doubt_parts()
+            .filter_map(|participation| match &participation.state {
+                State::Prepared(in_doubt_state) if !is_read_only(&in_doubt_state.redo) => {
+                    Some(*in_doubt_state.since)
+                }
+                _ => None,
+            });
+        let (in_doubt_count, oldest_prepared_at) =
+            (prepare_times.clone().count(), prepare_times.min());
+        Unresolved::new(in_doubt_count, oldest_prepared_at).with_damage(self.damage.len())
     }
 }

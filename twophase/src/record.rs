@@ -118,14 +118,14 @@ pub(crate) fn checkpoint_head(state_bytes: usize) -> Bytes {
 }
 
 /// The encoding of a [`Record::Checkpoint`] after its state.
-pub(crate) fn checkpoint_tail(open: Vec<Transaction>) -> Bytes {
+pub(crate) fn checkpoint_tail(open_commits: Vec<Transaction>) -> Bytes {
     let mut tail = Vec::new();
-    open.put(&mut tail);
+    open_commits.put(&mut tail);
     tail.into()
 }
 
 pub(crate) use consensus_core::contract::atomic_commit::{
-    is_read_only_redo as is_read_only, read_only_redo as read_only, resource_redo as own,
+    is_read_only_redo as is_read_only, read_only_redo, resource_redo,
 };
 
 impl Record {

@@ -47,11 +47,13 @@ impl TwoPhase {
                 redo,
             } => self.replay_committed(lsn, transaction, order, redo),
             Record::Aborted { transaction } => {
-                let part = self.part_or_insert(transaction);
-                let previous_state =
-                    core::mem::replace(&mut part.state, State::Aborted { is_applied: true });
+                let participation = self.participation_or_insert(transaction);
+                let previous_state = core::mem::replace(
+                    &mut participation.state,
+                    State::Aborted { is_applied: true },
+                );
                 // A read-only resource is not told the outcome.
-                if !matches!(previous_state, State::Prepared(prepared) if is_read_only(&prepared.redo))
+                if !matches!(previous_state, State::Prepared(in_doubt_state) if is_read_only(&in_doubt_state.redo))
                 {
                     self.participant.unconfirmed_aborts.insert(transaction);
                 }
@@ -66,10 +68,10 @@ impl TwoPhase {
             } => self.replay_heuristic(transaction, outcome, order),
             Record::Damage {
                 transaction,
-                by_hand,
-                truth,
+                by_hand: heuristic_outcome,
+                truth: actual_outcome,
             } => {
-                self.part_or_insert(transaction).state = match truth {
+                self.participation_or_insert(transaction).state = match actual_outcome {
                     Outcome::Commit => State::Committed {
                         order: 0,
                         one_phase: false,
@@ -78,23 +80,28 @@ impl TwoPhase {
                     },
                     Outcome::Abort => State::Aborted { is_applied: true },
                 };
-                if truth == Outcome::Abort {
+                if actual_outcome == Outcome::Abort {
                     self.participant.mark_heuristic_commit_wrong(transaction);
                 }
                 self.participant.unconfirmed_aborts.remove(&transaction);
-                let damage = (by_hand, truth, OldestRecord::new(lsn));
+                let damage = (heuristic_outcome, actual_outcome, OldestRecord::new(lsn));
                 self.participant.damage.insert(transaction, damage);
             }
             Record::Seen { transaction } => {
                 self.participant.acknowledge_damage(transaction);
             }
-            Record::Checkpoint { state, mut open } => {
+            Record::Checkpoint {
+                state,
+                open: mut open_commits,
+            } => {
                 let participant = &mut self.participant;
-                let redo = &mut participant.redo;
-                open.sort_unstable();
-                redo.retain(|_, redo_entry| open.binary_search(&redo_entry.transaction).is_ok());
-                let heuristic = &mut participant.heuristic_commits;
-                heuristic.retain(|_, order| redo.contains_key(order));
+                let redo_log = &mut participant.redo;
+                open_commits.sort_unstable();
+                redo_log.retain(|_, redo_entry| {
+                    open_commits.binary_search(&redo_entry.transaction).is_ok()
+                });
+                let heuristic_commits = &mut participant.heuristic_commits;
+                heuristic_commits.retain(|_, order| redo_log.contains_key(order));
                 self.participant.checkpoint = Some((state, OldestRecord::new(lsn)));
             }
         }
@@ -114,10 +121,10 @@ impl TwoPhase {
             return;
         }
         let mut oldest_record = OldestRecord::new(lsn);
-        if let Some(live) = self.coordinator.live.get(&transaction) {
-            oldest_record = live.oldest_record;
+        if let Some(live_transaction) = self.coordinator.live.get(&transaction) {
+            oldest_record = live_transaction.oldest_record;
         }
-        let live = LiveTransaction {
+        let live_transaction = LiveTransaction {
             presumption,
             phase: Phase::Decided {
                 outcome,
@@ -133,10 +140,10 @@ impl TwoPhase {
             oldest_record,
             since: IgnoredInEq::default(),
         };
-        self.coordinator.live.insert(transaction, live);
+        self.coordinator.live.insert(transaction, live_transaction);
     }
 
-    fn part_or_insert(&mut self, transaction: Transaction) -> &mut Part {
+    fn participation_or_insert(&mut self, transaction: Transaction) -> &mut Part {
         let presumption = self.config.options().presumption;
         let parts = &mut self.participant.parts;
         parts.get_or_insert_with(transaction, || Part {
@@ -158,17 +165,17 @@ impl TwoPhase {
         if self.participant.parts.contains_key(&transaction) {
             return;
         }
-        let prepared = InDoubtState {
+        let in_doubt_state = InDoubtState {
             redo,
             record: OldestRecord::new(lsn),
             ..InDoubtState::default()
         };
-        let part = Part {
+        let participation = Part {
             presumption,
             participants,
-            state: State::Prepared(prepared),
+            state: State::Prepared(in_doubt_state),
         };
-        self.participant.parts.insert(transaction, part);
+        self.participant.parts.insert(transaction, participation);
     }
 
     fn replay_committed(
@@ -184,7 +191,7 @@ impl TwoPhase {
             .participant
             .parts
             .get(&transaction)
-            .map(|part| &part.state);
+            .map(|participation| &participation.state);
         // A preceding abort record is the actual outcome of a heuristic commit.
         let is_contradicted = matches!(state, Some(State::Aborted { .. }));
         if is_contradicted {
@@ -192,15 +199,16 @@ impl TwoPhase {
             self.participant.unconfirmed_aborts.remove(&transaction);
         }
         let (prepared_work, one_phase) = match state {
-            Some(State::Prepared(prepared)) => {
-                (Some((prepared.redo.clone(), prepared.record)), false)
-            }
+            Some(State::Prepared(in_doubt_state)) => (
+                Some((in_doubt_state.redo.clone(), in_doubt_state.record)),
+                false,
+            ),
             Some(State::Heuristic { .. }) => (None, false),
             // Without a `Prepared` record in the remaining log, treat it as a one-phase decision.
             _ => (redo.map(|redo| (redo, OldestRecord::new(lsn))), true),
         };
         if !is_contradicted && !self.participant.damage.contains_key(&transaction) {
-            self.part_or_insert(transaction).state = State::Committed {
+            self.participation_or_insert(transaction).state = State::Committed {
                 order,
                 one_phase,
                 is_applied: true,
@@ -232,31 +240,31 @@ impl TwoPhase {
 
     fn replay_heuristic(&mut self, transaction: Transaction, outcome: Outcome, order: u64) {
         self.participant.commit_count = self.participant.commit_count.max(order);
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
+        let Some(participation) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
-        let State::Prepared(prepared) = &mut part.state else {
+        let State::Prepared(in_doubt_state) = &mut participation.state else {
             return;
         };
-        let prepared = core::mem::take(prepared);
+        let in_doubt_state = core::mem::take(in_doubt_state);
         // Order 0 means that the resource already holds the commit.
         if outcome == Outcome::Commit && order > 0 {
             let redo_entry = RedoEntry {
                 transaction,
-                redo: prepared.redo.clone(),
+                redo: in_doubt_state.redo.clone(),
                 is_applied: false,
                 is_contradicted: false,
-                record: prepared.record,
+                record: in_doubt_state.record,
             };
             self.participant.redo.insert(order, redo_entry);
             self.participant
                 .heuristic_commits
                 .insert(transaction, order);
         }
-        part.state = State::Heuristic {
+        participation.state = State::Heuristic {
             outcome,
             order,
-            in_doubt_state: prepared,
+            in_doubt_state,
         };
     }
 }
@@ -269,11 +277,11 @@ impl TwoPhase {
         self.resume_in_doubt(effects);
         self.resume_decisions(effects);
         self.announce_boot(effects);
-        for (transaction, (heuristic, actual, _)) in &self.participant.damage {
+        for (transaction, (heuristic_outcome, actual_outcome, _)) in &self.participant.damage {
             effects.emit(Event::Damage {
                 transaction: *transaction,
-                by_hand: *heuristic,
-                truth: *actual,
+                by_hand: *heuristic_outcome,
+                truth: *actual_outcome,
             });
         }
     }
@@ -292,8 +300,8 @@ impl TwoPhase {
             });
             // Keep the transaction until the resource has applied it, because it may have to be
             // sent again.
-            if let Some(part) = self.participant.parts.get_mut(&redo_entry.transaction)
-                && let State::Committed { is_applied, .. } = &mut part.state
+            if let Some(participation) = self.participant.parts.get_mut(&redo_entry.transaction)
+                && let State::Committed { is_applied, .. } = &mut participation.state
             {
                 *is_applied = false;
             }
@@ -310,15 +318,15 @@ impl TwoPhase {
             ..
         } = &mut self.participant;
         unconfirmed_aborts.retain(|transaction| {
-            let Some(part) = parts.get_mut(transaction) else {
+            let Some(participation) = parts.get_mut(transaction) else {
                 return false;
             };
-            if part.presumption.acknowledges(Outcome::Abort) {
+            if participation.presumption.acknowledges(Outcome::Abort) {
                 // The resource is asked when the coordinator resends its decision.
                 return true;
             }
             // Skip heuristic commits made through this protocol, which are tracked as damage.
-            if let State::Aborted { is_applied } = &mut part.state
+            if let State::Aborted { is_applied } = &mut participation.state
                 && !heuristic_commits.contains_key(transaction)
             {
                 *is_applied = false;
@@ -334,13 +342,14 @@ impl TwoPhase {
     fn resume_in_doubt(&mut self, effects: &mut Effects<Self>) {
         let in_doubt: Vec<_> = self.participant.in_doubt.iter().copied().collect();
         for transaction in &in_doubt {
-            let part = self.participant.parts.get(transaction);
-            if let Some(State::Prepared(prepared)) = part.map(|part| &part.state)
-                && !is_read_only(&prepared.redo)
+            let participation = self.participant.parts.get(transaction);
+            if let Some(State::Prepared(in_doubt_state)) =
+                participation.map(|participation| &participation.state)
+                && !is_read_only(&in_doubt_state.redo)
             {
                 effects.emit(Event::Recovered {
                     transaction: *transaction,
-                    redo: prepared.redo.clone(),
+                    redo: in_doubt_state.redo.clone(),
                 });
             }
         }
@@ -355,8 +364,11 @@ impl TwoPhase {
         let live_transactions: Vec<_> = self.coordinator.live.keys().copied().collect();
         for transaction in live_transactions {
             self.send_decision(transaction, None, effects);
-            let resend = self.config.options().resend;
-            effects.set_timer(Timer::Acknowledgements(transaction), backoff(resend, 0));
+            let resend_timeout = self.config.options().resend;
+            effects.set_timer(
+                Timer::Acknowledgements(transaction),
+                backoff(resend_timeout, 0),
+            );
         }
     }
 
@@ -366,9 +378,9 @@ impl TwoPhase {
     fn announce_boot(&mut self, effects: &mut Effects<Self>) {
         let boot = self.boot;
         let coordinator = self.config.options().coordinator;
-        let (members, me) = (self.config.members().clone(), self.config.node());
-        for node in members.others(me) {
-            if coordinator.is_none_or(|coordinator| coordinator == node || coordinator == me) {
+        let (members, own_id) = (self.config.members().clone(), self.config.node());
+        for node in members.others(own_id) {
+            if coordinator.is_none_or(|coordinator| coordinator == node || coordinator == own_id) {
                 effects.send(node, Message::Hello { boot });
             }
         }

@@ -86,14 +86,14 @@ impl hash::Hash for Counters {
 impl TwoPhase {
     /// The status as text, which stays short even with thousands of in-doubt transactions.
     pub(crate) fn status_summary(&self) -> String {
-        let (count, status) = (
+        let (in_doubt_count, status) = (
             self.participant.in_doubt.len(),
             self.build_status(IN_DOUBT_LISTED_MAX),
         );
-        match count > IN_DOUBT_LISTED_MAX {
+        match in_doubt_count > IN_DOUBT_LISTED_MAX {
             true => {
                 format!(
-                    "{count} transactions are in doubt, of which {IN_DOUBT_LISTED_MAX} are named; {status:?}"
+                    "{in_doubt_count} transactions are in doubt, of which {IN_DOUBT_LISTED_MAX} are named; {status:?}"
                 )
             }
             false => format!("{status:?}"),

@@ -43,50 +43,52 @@ impl TwoPhase {
         transaction: Transaction,
         effects: &mut Effects<Self>,
     ) {
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
+        let Some(participation) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
-        let (State::Prepared(in_doubt)
-        | State::Heuristic {
-            in_doubt_state: in_doubt,
-            ..
-        }) = &mut part.state
+        let (State::Prepared(in_doubt_state) | State::Heuristic { in_doubt_state, .. }) =
+            &mut participation.state
         else {
             return;
         };
         // Restart the count while the coordinator is collecting votes: the other participants
         // cannot know more.
-        in_doubt.inquiry_rounds = match core::mem::take(&mut in_doubt.is_coordinator_collecting) {
-            true => 1,
-            false => in_doubt.inquiry_rounds.saturating_add(1),
-        };
-        let (rounds, was_read_only) = (in_doubt.inquiry_rounds, is_read_only(&in_doubt.redo));
-        if rounds > 1 {
+        in_doubt_state.inquiry_rounds =
+            match core::mem::take(&mut in_doubt_state.is_coordinator_collecting) {
+                true => 1,
+                false => in_doubt_state.inquiry_rounds.saturating_add(1),
+            };
+        let (inquiry_rounds, was_read_only) = (
+            in_doubt_state.inquiry_rounds,
+            is_read_only(&in_doubt_state.redo),
+        );
+        if inquiry_rounds > 1 {
             self.participant
                 .retried_coordinators
                 .insert(transaction.coordinator);
         }
         if planted!(self.config, InDoubtTimesOut)
-            && rounds > 1
-            && matches!(part.state, State::Prepared(_))
+            && inquiry_rounds > 1
+            && matches!(participation.state, State::Prepared(_))
         {
             return self.abort(transaction, effects);
         }
         // A read-only resource is not blocked, and neither is one with a heuristic decision.
-        if rounds == BLOCKED_AFTER_ROUNDS && !was_read_only && self.is_prepared(transaction) {
+        if inquiry_rounds == BLOCKED_AFTER_ROUNDS && !was_read_only && self.is_prepared(transaction)
+        {
             let waiting_for = self.waiting_for(transaction);
             effects.emit(Event::Blocked {
                 transaction,
                 waiting_for,
             });
         }
-        self.inquire(transaction, rounds > 1, effects);
+        self.inquire(transaction, inquiry_rounds > 1, effects);
         // A coordinator does not always announce that it is reachable again, and a presumed abort
         // is sent only once. Frequent probes for one transaction detect its return on behalf of
         // thousands.
         let doublings = match self.oldest_in_doubt(transaction.coordinator) == Some(transaction) {
-            true => rounds.min(PROBE_DOUBLINGS + rounds / PROBES_PER_DOUBLING),
-            false => rounds,
+            true => inquiry_rounds.min(PROBE_DOUBLINGS + inquiry_rounds / PROBES_PER_DOUBLING),
+            false => inquiry_rounds,
         };
         self.schedule_inquiry(transaction, doublings, effects);
     }
@@ -113,8 +115,8 @@ impl TwoPhase {
     /// Makes the next oldest transaction the probe, after the previous probe was resolved while the
     /// coordinator may still be down.
     pub(crate) fn probe_with_next(&self, coordinator: NodeId, effects: &mut Effects<Self>) {
-        if let Some(next) = self.oldest_in_doubt(coordinator) {
-            self.schedule_inquiry(next, PROBE_DOUBLINGS, effects);
+        if let Some(next_probe) = self.oldest_in_doubt(coordinator) {
+            self.schedule_inquiry(next_probe, PROBE_DOUBLINGS, effects);
         }
     }
 
@@ -125,14 +127,14 @@ impl TwoPhase {
         asks_peers: bool,
         effects: &mut Effects<Self>,
     ) {
-        let Some(part) = self.participant.parts.get(&transaction) else {
+        let Some(participation) = self.participant.parts.get(&transaction) else {
             return;
         };
-        let (me, coordinator) = (self.config.node(), transaction.coordinator);
-        let presumption = part.presumption;
-        let mut recipients: Vec<(NodeId, Boot)> = part.participants.clone();
-        recipients.retain(|(node, _)| asks_peers && *node != me && *node != coordinator);
-        recipients.insert(0, (coordinator, part.boot_of(coordinator)));
+        let (own_id, coordinator) = (self.config.node(), transaction.coordinator);
+        let presumption = participation.presumption;
+        let mut recipients: Vec<(NodeId, Boot)> = participation.participants.clone();
+        recipients.retain(|(node, _)| asks_peers && *node != own_id && *node != coordinator);
+        recipients.insert(0, (coordinator, participation.boot_of(coordinator)));
         for (node, boot) in recipients {
             let message = Message::Inquire {
                 transaction,
@@ -178,20 +180,15 @@ impl TwoPhase {
         let in_doubt: Vec<Transaction> =
             in_doubt.filter(|t| t.coordinator == coordinator).collect();
         for transaction in in_doubt {
-            let part = self.participant.parts.get_mut(&transaction);
-            let state = part.map(|part| &mut part.state);
-            let Some(
-                State::Prepared(in_doubt)
-                | State::Heuristic {
-                    in_doubt_state: in_doubt,
-                    ..
-                },
-            ) = state
+            let participation = self.participant.parts.get_mut(&transaction);
+            let state = participation.map(|participation| &mut participation.state);
+            let Some(State::Prepared(in_doubt_state) | State::Heuristic { in_doubt_state, .. }) =
+                state
             else {
                 continue;
             };
-            if in_doubt.inquiry_rounds > 1 {
-                in_doubt.inquiry_rounds = 1;
+            if in_doubt_state.inquiry_rounds > 1 {
+                in_doubt_state.inquiry_rounds = 1;
                 self.inquire(transaction, false, effects);
                 self.schedule_inquiry(transaction, 1, effects);
             }
@@ -209,12 +206,12 @@ impl TwoPhase {
         if transaction.coordinator == self.config.node() {
             return self.on_participant_inquiry(from, transaction, presumption, effects);
         }
-        let undecided = Message::Undecided { transaction };
+        let undecided_response = Message::Undecided { transaction };
         let state = self
             .participant
             .parts
             .get(&transaction)
-            .map(|part| &part.state);
+            .map(|participation| &participation.state);
         let outcome = match state {
             Some(State::Committed { .. }) => Outcome::Commit,
             // The transaction cannot commit without this participant's vote.
@@ -233,7 +230,7 @@ impl TwoPhase {
             // None of these states proves an outcome, not even a heuristic decision.
             Some(State::Prepared(_) | State::Heuristic { .. })
             | Some(State::ReadOnly | State::Working { .. })
-            | None => return self.send_or_queue_local(from, undecided, effects),
+            | None => return self.send_or_queue_local(from, undecided_response, effects),
         };
         let message = Message::Decision {
             transaction,
@@ -261,14 +258,15 @@ impl TwoPhase {
         presumption: Presumption,
         effects: &mut Effects<Self>,
     ) {
-        let part = self.participant.parts.get(&transaction);
-        let is_applied = !part.is_some_and(|part| matches!(part.state, State::Working { .. }));
-        let part = Part {
+        let participation = self.participant.parts.get(&transaction);
+        let is_applied = !participation
+            .is_some_and(|participation| matches!(participation.state, State::Working { .. }));
+        let participation = Part {
             presumption,
             participants: Vec::new(),
             state: State::Aborted { is_applied },
         };
-        self.participant.parts.insert(transaction, part);
+        self.participant.parts.insert(transaction, participation);
         let record = OldestRecord::new(effects.persist(Record::Aborted { transaction }));
         self.participant
             .unilateral_aborts
@@ -279,21 +277,16 @@ impl TwoPhase {
     }
 
     pub(crate) fn on_undecided(&mut self, from: NodeId, transaction: Transaction) {
-        let part = self.participant.parts.get_mut(&transaction);
-        if let Some(
-            State::Prepared(in_doubt)
-            | State::Heuristic {
-                in_doubt_state: in_doubt,
-                ..
-            },
-        ) = part.map(|part| &mut part.state)
+        let participation = self.participant.parts.get_mut(&transaction);
+        if let Some(State::Prepared(in_doubt_state) | State::Heuristic { in_doubt_state, .. }) =
+            participation.map(|participation| &mut participation.state)
         {
             if from == transaction.coordinator {
-                in_doubt.is_coordinator_collecting = true;
-            } else if !in_doubt.undecided_peers.contains(&from)
+                in_doubt_state.is_coordinator_collecting = true;
+            } else if !in_doubt_state.undecided_peers.contains(&from)
                 && self.config.members().contains(from)
             {
-                in_doubt.undecided_peers.push(from);
+                in_doubt_state.undecided_peers.push(from);
             }
         }
     }
@@ -301,26 +294,23 @@ impl TwoPhase {
     /// The nodes that could resolve `transaction`: the coordinator, and every participant that has
     /// not responded with `Undecided`.
     pub(crate) fn waiting_for(&self, transaction: Transaction) -> Vec<NodeId> {
-        let mut nodes = alloc::vec![transaction.coordinator];
-        let Some(part) = self.participant.parts.get(&transaction) else {
-            return nodes;
+        let mut resolvers = alloc::vec![transaction.coordinator];
+        let Some(participation) = self.participant.parts.get(&transaction) else {
+            return resolvers;
         };
-        let (State::Prepared(in_doubt)
-        | State::Heuristic {
-            in_doubt_state: in_doubt,
-            ..
-        }) = &part.state
+        let (State::Prepared(in_doubt_state) | State::Heuristic { in_doubt_state, .. }) =
+            &participation.state
         else {
-            return nodes;
+            return resolvers;
         };
-        let me = self.config.node();
-        let others = part.participants.iter().map(|(node, _)| *node);
-        nodes.extend(others.filter(|node| {
-            *node != me
+        let own_id = self.config.node();
+        let participants = participation.participants.iter().map(|(node, _)| *node);
+        resolvers.extend(participants.filter(|node| {
+            *node != own_id
                 && *node != transaction.coordinator
-                && !in_doubt.undecided_peers.contains(node)
+                && !in_doubt_state.undecided_peers.contains(node)
         }));
-        nodes
+        resolvers
     }
 
     /// The first `limit` in-doubt transactions, each with the nodes that could resolve it.
@@ -341,8 +331,8 @@ impl TwoPhase {
     }
 
     fn is_prepared(&self, transaction: Transaction) -> bool {
-        let part = self.participant.parts.get(&transaction);
-        part.is_some_and(|part| matches!(part.state, State::Prepared(_)))
+        let participation = self.participant.parts.get(&transaction);
+        participation.is_some_and(|participation| matches!(participation.state, State::Prepared(_)))
     }
 }
 
@@ -354,31 +344,31 @@ impl TwoPhase {
         outcome: Outcome,
         effects: &mut Effects<Self>,
     ) {
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
+        let Some(participation) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
         // Only an in-doubt transaction can be decided heuristically.
-        let State::Prepared(in_doubt) = &mut part.state else {
+        let State::Prepared(in_doubt_state) = &mut participation.state else {
             return;
         };
-        let (redo, in_doubt) = (in_doubt.redo.clone(), core::mem::take(in_doubt));
-        let prepared_record = in_doubt.record;
+        let (redo, in_doubt_state) = (in_doubt_state.redo.clone(), core::mem::take(in_doubt_state));
+        let prepared_record = in_doubt_state.record;
         let was_read_only = is_read_only(&redo);
-        let order = match outcome {
+        let commit_order = match outcome {
             Outcome::Commit if !was_read_only => {
                 next_commit_order(&mut self.participant.commit_count)
             }
             Outcome::Commit | Outcome::Abort => 0,
         };
-        part.state = State::Heuristic {
+        participation.state = State::Heuristic {
             outcome,
-            order,
-            in_doubt_state: in_doubt,
+            order: commit_order,
+            in_doubt_state,
         };
         effects.persist(Record::ByHand {
             transaction,
             outcome,
-            order,
+            order: commit_order,
         });
         match outcome {
             // The resource has nothing to apply for a read-only transaction.
@@ -391,10 +381,10 @@ impl TwoPhase {
                     is_contradicted: false,
                     record: prepared_record,
                 };
-                self.participant.redo.insert(order, redo_entry);
+                self.participant.redo.insert(commit_order, redo_entry);
                 self.participant
                     .heuristic_commits
-                    .insert(transaction, order);
+                    .insert(transaction, commit_order);
                 effects.emit(Event::Commit { transaction, redo });
             }
             Outcome::Abort => effects.emit(Event::Abort { transaction }),
@@ -409,16 +399,21 @@ impl TwoPhase {
         actual_outcome: Outcome,
         effects: &mut Effects<Self>,
     ) {
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
+        let Some(participation) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
-        let State::Heuristic { outcome, order, .. } = part.state else {
+        let State::Heuristic {
+            outcome,
+            order: commit_order,
+            ..
+        } = participation.state
+        else {
             return;
         };
-        let presumption = part.presumption;
-        part.state = match actual_outcome {
+        let presumption = participation.presumption;
+        participation.state = match actual_outcome {
             Outcome::Commit => State::Committed {
-                order,
+                order: commit_order,
                 one_phase: false,
                 is_applied: true,
                 decision_record: OldestRecord::NONE,
@@ -434,7 +429,7 @@ impl TwoPhase {
             let record = match actual_outcome {
                 Outcome::Commit => Record::Committed {
                     transaction,
-                    order,
+                    order: commit_order,
                     redo: None,
                 },
                 Outcome::Abort => Record::Aborted { transaction },
@@ -467,11 +462,14 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) {
         for transaction in transactions {
-            let part = self.participant.parts.get(&transaction);
+            let participation = self.participant.parts.get(&transaction);
             let redo_entries = self.participant.redo.values();
             let mut matching_entries =
                 redo_entries.filter(|redo_entry| redo_entry.transaction == transaction);
-            match (part.map(|part| &part.state), matching_entries.next()) {
+            match (
+                participation.map(|participation| &participation.state),
+                matching_entries.next(),
+            ) {
                 (_, Some(redo_entry)) => {
                     let redo = redo_entry.redo.clone();
                     effects.emit(Event::Commit { transaction, redo });

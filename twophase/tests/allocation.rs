@@ -13,7 +13,7 @@ use twophase::{Options, Presumption, TwoPhase};
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-const NODES: u16 = 3;
+const NODE_COUNT: u16 = 3;
 
 /// Resources vote yes, and keep commits in storage of their own.
 fn resource_response(event: Event) -> Option<Request> {
@@ -42,7 +42,7 @@ fn run_until_idle(nodes: &mut Bare<TwoPhase>) -> u64 {
 
 fn run_transactions(nodes: &mut Bare<TwoPhase>, count: u64, work: &Bytes) {
     for token in 0..count {
-        let work = (1..=NODES).map(|node| (NodeId(node), work.clone()));
+        let work = (1..=NODE_COUNT).map(|node| (NodeId(node), work.clone()));
         let request = Request::Begin {
             token: Token(token),
             work: work.collect(),
@@ -71,7 +71,7 @@ fn a_transaction_costs_as_much_as_the_previous_one_and_leaks_nothing() {
             remembered_max: 16,
             ..Options::default()
         };
-        let mut nodes = Bare::new(NODES, &options);
+        let mut nodes = Bare::new(NODE_COUNT, &options);
         let (small_work, large_work) = (Bytes::from(vec![1; 16]), Bytes::from(vec![1; 1 << 16]));
         // The first clone of a `Bytes` allocates its reference count.
         drop((small_work.clone(), large_work.clone()));
@@ -79,24 +79,24 @@ fn a_transaction_costs_as_much_as_the_previous_one_and_leaks_nothing() {
         run_transactions(&mut nodes, 200, &small_work);
         let early_stats = measure_allocations(&mut nodes, 100, &small_work);
         run_transactions(&mut nodes, 1_000, &small_work);
-        let steady_state = measure_allocations(&mut nodes, 100, &small_work);
+        let steady_stats = measure_allocations(&mut nodes, 100, &small_work);
         println!(
             "{presumption:?}: {} allocations of {} bytes each",
-            steady_state.allocations / 100,
-            steady_state.bytes_allocated / 100
+            steady_stats.allocations / 100,
+            steady_stats.bytes_allocated / 100
         );
         assert_eq!(
-            early_stats.allocations, steady_state.allocations,
+            early_stats.allocations, steady_stats.allocations,
             "{presumption:?}"
         );
         assert_eq!(
-            steady_state.bytes_allocated, steady_state.bytes_deallocated,
+            steady_stats.bytes_allocated, steady_stats.bytes_deallocated,
             "{presumption:?}"
         );
         // The work is shared from the request to the resource, never copied.
         let large_work_stats = measure_allocations(&mut nodes, 100, &large_work);
         assert_eq!(
-            large_work_stats.bytes_allocated, steady_state.bytes_allocated,
+            large_work_stats.bytes_allocated, steady_stats.bytes_allocated,
             "{presumption:?}"
         );
     }

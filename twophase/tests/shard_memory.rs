@@ -23,9 +23,9 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 type Shards = Sharded<raft::Raft, twophase::TwoPhase>;
 type Message = <Shards as Protocol>::Message;
 
-const KEYS: u64 = 1_500;
+const KEY_COUNT: u64 = 1_500;
 const VALUE_BYTES: usize = 48 << 10;
-const CLIENTS: u64 = 32;
+const CLIENT_COUNT: u64 = 32;
 
 #[derive(Default)]
 struct Output {
@@ -51,8 +51,8 @@ struct Machine {
     inputs: Vec<Input<Shards>>,
     timers: BTreeMap<<Shards as Protocol>::Timer, Time>,
     output: Output,
-    calls: u64,
-    commits: u64,
+    call_count: u64,
+    commit_count: u64,
 }
 
 impl Machine {
@@ -71,21 +71,21 @@ impl Machine {
             inputs: vec![Input::Start],
             timers: BTreeMap::new(),
             output: Output::default(),
-            calls: 0,
-            commits: 0,
+            call_count: 0,
+            commit_count: 0,
         }
     }
 
-    fn run_protocol(&mut self, now: Time, received: &[(NodeId, Vec<u8>)]) {
+    fn run_protocol(&mut self, now: Time, received_messages: &[(NodeId, Vec<u8>)]) {
         self.output.messages.clear();
-        for &(from, ref bytes) in received {
+        for &(from, ref bytes) in received_messages {
             let message = Message::decode(Bytes::copy_from_slice(bytes)).expect("a valid message");
             self.inputs.push(Input::Receive { from, message });
         }
-        let expired_timers = self.timers.iter().filter(|(_, due)| **due <= now);
+        let expired_timers = self.timers.iter().filter(|(_, due_at)| **due_at <= now);
         self.inputs
             .extend(expired_timers.map(|(timer, _)| Input::Timer(*timer)));
-        self.timers.retain(|_, due| *due > now);
+        self.timers.retain(|_, due_at| *due_at > now);
         self.stepper.step(
             &mut self.protocol,
             now,
@@ -115,15 +115,15 @@ impl Machine {
             self.service.event(now, event, &mut outbox);
         }
         self.service.wake(now, &mut outbox);
-        while self.id == NodeId(1) && self.calls < self.commits + CLIENTS {
-            self.calls += 1;
+        while self.id == NodeId(1) && self.call_count < self.commit_count + CLIENT_COUNT {
+            self.call_count += 1;
             let steps = vec![Step::Put {
-                key: (self.calls % KEYS).to_string().into(),
+                key: (self.call_count % KEY_COUNT).to_string().into(),
                 value: vec![7; VALUE_BYTES].into(),
             }];
             let call = Call {
-                id: CallId(self.calls),
-                client: ClientId(self.calls.into()),
+                id: CallId(self.call_count),
+                client: ClientId(self.call_count.into()),
                 sequence: Sequence(1),
                 body: encode(&Operation::Transact { steps }),
             };
@@ -139,7 +139,7 @@ impl Machine {
                 Outcome::decode(body),
                 Ok(Outcome::Committed { .. })
             ));
-            self.commits += 1;
+            self.commit_count += 1;
         }
     }
 }
@@ -150,23 +150,23 @@ fn a_machine_takes_less_than_four_times_the_state() {
     let members = Members::new((1..=3).map(NodeId)).expect("distinct nodes");
     let mut machines = [1, 2, 3].map(|id| Machine::new(&members, NodeId(id)));
     let mut inboxes: [Vec<_>; 3] = Default::default();
-    let (mut now, mut bytes, mut peak_bytes) = (Time::ZERO, [0; 3], 0);
-    while machines[0].commits < 6 * KEYS {
+    let (mut now, mut heap_bytes, mut peak_bytes) = (Time::ZERO, [0; 3], 0);
+    while machines[0].commit_count < 6 * KEY_COUNT {
         now = now + Duration::from_millis(1);
         for (index, machine) in machines.iter_mut().enumerate() {
-            let received = mem::take(&mut inboxes[index]);
+            let received_messages = mem::take(&mut inboxes[index]);
             let region = Region::new(ALLOCATOR);
-            machine.run_protocol(now, &received);
+            machine.run_protocol(now, &received_messages);
             machine.run_service(now);
             let change = region.change();
-            bytes[index] += change.bytes_allocated as i64 - change.bytes_deallocated as i64;
-            peak_bytes = peak_bytes.max(bytes[index]);
+            heap_bytes[index] += change.bytes_allocated as i64 - change.bytes_deallocated as i64;
+            peak_bytes = peak_bytes.max(heap_bytes[index]);
             for (to, message) in &machine.output.messages {
                 inboxes[usize::from(to.0) - 1].push((machine.id, message.to_vec()));
             }
         }
     }
-    let ratio = peak_bytes as f64 / (KEYS as usize * VALUE_BYTES) as f64;
+    let ratio = peak_bytes as f64 / (KEY_COUNT as usize * VALUE_BYTES) as f64;
     println!("the peak is {ratio:.2} times the state");
     assert!(ratio < 4.0);
 }

@@ -43,12 +43,12 @@ fn a_loaded_pipeline_costs_two_messages_per_follower() {
     let script =
         format!("nodes 3\nelect a\ndeliver all\n{proposals}{DELIVER_ALL}\nexpect told X9 at b");
     let transcript = play(&script);
-    let appends: usize = (0..10)
+    let append_count: usize = (0..10)
         .map(|i| cost_of(&transcript, &format!("propose a X{i}")).0.len())
         .sum();
-    assert_eq!(appends, 20);
-    let sent = count_by_kind(&cost_of(&transcript, DELIVER_ALL).0);
-    assert!(sent["Appended"] >= 20, "{sent:?}");
+    assert_eq!(append_count, 20);
+    let sent_by_kind = count_by_kind(&cost_of(&transcript, DELIVER_ALL).0);
+    assert!(sent_by_kind["Appended"] >= 20, "{sent_by_kind:?}");
 }
 
 /// Without a split an election takes a request to every other node, and a vote from it.

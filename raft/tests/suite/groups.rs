@@ -12,7 +12,7 @@ use std::{
     rc::Rc,
 };
 
-const GROUPS: u16 = 4;
+const GROUP_COUNT: u16 = 4;
 
 /// A replica as it was last seen.
 #[derive(Clone, Copy, Default)]
@@ -97,7 +97,7 @@ impl ObservedMachine {
 }
 
 fn options<'a>(settings: &Settings) -> RunOptions<'a, Raft> {
-    RunOptions::new(settings).with_groups(GROUPS)
+    RunOptions::new(settings).with_groups(GROUP_COUNT)
 }
 
 #[test]
@@ -159,11 +159,11 @@ fn a_run_is_determined_by_its_seed_with_or_without_tracing() {
         };
         simulate(seed, options(&settings)).outcome
     };
-    let traced = run(1, true);
-    assert_eq!(traced.trace_hash, run(1, false).trace_hash);
-    assert_ne!(traced.trace_hash, run(2, false).trace_hash);
-    assert!(traced.trace.is_sorted_by_key(|event| event.at));
-    let mut lines = traced.trace.iter().map(ToString::to_string);
+    let traced_outcome = run(1, true);
+    assert_eq!(traced_outcome.trace_hash, run(1, false).trace_hash);
+    assert_ne!(traced_outcome.trace_hash, run(2, false).trace_hash);
+    assert!(traced_outcome.trace.is_sorted_by_key(|event| event.at));
+    let mut lines = traced_outcome.trace.iter().map(ToString::to_string);
     assert!(lines.any(|line| line.ends_with("group 3:")));
 }
 

@@ -56,8 +56,8 @@ impl Store {
             return self.words.keys().next().cloned();
         }
         #[expect(clippy::disallowed_types, reason = "this is the planted bug")]
-        let hashed: std::collections::HashSet<_> = self.words.keys().cloned().collect();
-        hashed.into_iter().next()
+        let hashed_keys: std::collections::HashSet<_> = self.words.keys().cloned().collect();
+        hashed_keys.into_iter().next()
     }
 }
 
@@ -102,8 +102,8 @@ impl StateMachine for Store {
         let mut chunks: Vec<Bytes> = vec![writes.to_string().into()];
         if self.bug == Some(Bug::HashOrderInSnapshots) {
             #[expect(clippy::disallowed_types, reason = "this is the planted bug")]
-            let hashed: std::collections::HashSet<Bytes> = words.collect();
-            chunks.extend(hashed);
+            let hashed_words: std::collections::HashSet<Bytes> = words.collect();
+            chunks.extend(hashed_words);
         } else {
             chunks.extend(words);
         }
@@ -151,53 +151,58 @@ fn a_correct_state_machine_passes_a_thousand_seeds() {
 
 #[test]
 fn a_shared_state_passes_the_same_checks_as_an_unshared_state() {
-    let unshared = run_machine::<Raft, Store>(0..20, random_command);
-    let shared = run_machine::<Raft, Shared<Store>>(0..20, random_command);
-    assert_eq!(shared.checks, unshared.checks);
+    let unshared_totals = run_machine::<Raft, Store>(0..20, random_command);
+    let shared_totals = run_machine::<Raft, Shared<Store>>(0..20, random_command);
+    assert_eq!(shared_totals.checks, unshared_totals.checks);
 }
 
-/// The first of `seeds` that finds the bug, and its report.
-fn first_failure(bug: Bug, seeds: u64) -> (u64, String) {
+/// The first of `seed_count` that finds the bug, and its report.
+fn first_failure(bug: Bug, seed_count: u64) -> (u64, String) {
     let test = MachineTest::new(move |_| Store::with_bug(bug), random_command);
-    let violation = (0..seeds).find_map(|seed| Some((seed, test.run::<Raft>(seed).violation?)));
-    let (seed, violation) = violation.unwrap_or_else(|| panic!("{bug:?} survives {seeds} seeds"));
+    let violation =
+        (0..seed_count).find_map(|seed| Some((seed, test.run::<Raft>(seed).violation?)));
+    let (seed, violation) =
+        violation.unwrap_or_else(|| panic!("{bug:?} survives {seed_count} seeds"));
     println!("{bug:?}, seed {seed}: {violation}");
     (seed, violation.to_string())
 }
 
 #[test]
 fn a_snapshot_that_drops_an_entry_is_found_within_five_seeds() {
-    let (_, text) = first_failure(Bug::SnapshotDropsAnEntry, 5);
+    let (_, report) = first_failure(Bug::SnapshotDropsAnEntry, 5);
     assert!(
-        text.starts_with("snapshots restore the state: node "),
-        "{text}"
+        report.starts_with("snapshots restore the state: node "),
+        "{report}"
     );
-    assert!(text.contains("snapshot at entry "), "{text}");
+    assert!(report.contains("snapshot at entry "), "{report}");
 }
 
 /// States are compared through their snapshots, so only a later result shows the bug.
 #[test]
 fn state_missing_from_every_snapshot_is_found_within_five_seeds() {
-    let (_, text) = first_failure(Bug::SnapshotDropsACounter, 5);
-    assert!(text.contains("the result of entry "), "{text}");
+    let (_, report) = first_failure(Bug::SnapshotDropsACounter, 5);
+    assert!(report.contains("the result of entry "), "{report}");
     // Otherwise the message would point users to `apply`.
-    assert!(text.contains("snapshot"), "{text}");
+    assert!(report.contains("snapshot"), "{report}");
 }
 
 #[test]
 fn a_command_that_depends_on_hash_order_is_found_within_five_seeds() {
     // Whichever differs first: another node, or a copy of its own.
-    let (_, text) = first_failure(Bug::HashOrder, 5);
-    assert!(text.contains("entry ") && text.contains(" node "), "{text}");
+    let (_, report) = first_failure(Bug::HashOrder, 5);
+    assert!(
+        report.contains("entry ") && report.contains(" node "),
+        "{report}"
+    );
 }
 
 /// This is harmless if nothing depends on the order, so the message names the remedy.
 #[test]
 fn snapshots_in_hash_order_fail_with_a_hint_and_pass_when_states_are_shown_as_text() {
-    let (_, text) = first_failure(Bug::HashOrderInSnapshots, 5);
+    let (_, report) = first_failure(Bug::HashOrderInSnapshots, 5);
     assert!(
-        text.contains("`BTreeMap`") && text.contains("`MachineTest::compare_by`"),
-        "{text}"
+        report.contains("`BTreeMap`") && report.contains("`MachineTest::compare_by`"),
+        "{report}"
     );
     let test = MachineTest::new(
         |_| Store::with_bug(Bug::HashOrderInSnapshots),
@@ -215,16 +220,22 @@ fn snapshots_in_hash_order_fail_with_a_hint_and_pass_when_states_are_shown_as_te
 fn a_query_at_which_the_application_panics_is_found_inside_a_runtime_too() {
     let runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = { runtime }.build().unwrap();
-    let outside_runtime = first_failure(Bug::PanicsAtQueries, 5);
+    let failure_outside_runtime = first_failure(Bug::PanicsAtQueries, 5);
     let _runtime_guard = runtime.enter();
-    let in_runtime = first_failure(Bug::PanicsAtQueries, 5);
-    assert!(in_runtime.1.starts_with("panic: node "), "{}", in_runtime.1);
+    let failure_in_runtime = first_failure(Bug::PanicsAtQueries, 5);
     assert!(
-        in_runtime.1.contains("the planted bug is triggered"),
+        failure_in_runtime.1.starts_with("panic: node "),
         "{}",
-        in_runtime.1
+        failure_in_runtime.1
     );
-    assert_eq!(in_runtime, outside_runtime);
+    assert!(
+        failure_in_runtime
+            .1
+            .contains("the planted bug is triggered"),
+        "{}",
+        failure_in_runtime.1
+    );
+    assert_eq!(failure_in_runtime, failure_outside_runtime);
 }
 
 /// Counts how often each word was written. Its snapshots are not frozen: they share the words, which change while they
@@ -322,13 +333,16 @@ fn a_failure_names_the_seed_and_the_smallest_run() {
     );
     let test = test.compare_by(|store| format!("{:?}", store.words));
     let panic_result = catch_unwind(AssertUnwindSafe(|| test.hold::<Raft>(0..5)));
-    let text = *panic_result.unwrap_err().downcast::<String>().unwrap();
-    println!("{text}");
+    let panic_message = *panic_result.unwrap_err().downcast::<String>().unwrap();
+    println!("{panic_message}");
     assert!(
-        text.contains("replay it with raft and the seeds "),
-        "{text}"
+        panic_message.contains("replay it with raft and the seeds "),
+        "{panic_message}"
     );
-    assert!(text.contains(" operations and the faults ["), "{text}");
+    assert!(
+        panic_message.contains(" operations and the faults ["),
+        "{panic_message}"
+    );
 }
 
 /// Minimising begins with the same run again, and ends with one.
@@ -346,9 +360,12 @@ fn a_failure_that_does_not_repeat_is_not_called_minimal() {
         };
         let test = MachineTest::on_disk(begin_run, |_| b"a query".to_vec());
         let panic_result = catch_unwind(AssertUnwindSafe(|| test.hold::<Raft>(0..1)));
-        let text = *panic_result.unwrap_err().downcast::<String>().unwrap();
-        assert!(text.contains("the order of a hash table"), "{text}");
-        assert!(!text.contains("are enough"), "{text}");
+        let panic_message = *panic_result.unwrap_err().downcast::<String>().unwrap();
+        assert!(
+            panic_message.contains("the order of a hash table"),
+            "{panic_message}"
+        );
+        assert!(!panic_message.contains("are enough"), "{panic_message}");
     }
 }
 

@@ -108,13 +108,13 @@ fn members_without_node_3() -> Membership {
 
 /// A node of three, whose only entry removes node 3.
 fn node_with_removal_entry(node: u16, is_committed: bool) -> Node {
-    let place = Place {
+    let position = Place {
         first: REMOVAL_INDEX,
         epoch: Epoch::of_term(1),
         previous: Epoch::ZERO,
         kind: EntryKind::Membership,
     };
-    let run = Run::single(place, &members_without_node_3().to_entry());
+    let run = Run::single(position, &members_without_node_3().to_entry());
     let (term, vote) = (1, None);
     let records = [Record::HardState { term, vote }, Record::Append { run }];
     let commit = is_committed.then_some(Record::Commit {

@@ -142,7 +142,7 @@ fn a_follower_reads_only_after_the_first_commit() {
 
 /// Nodes 2 and 3 have blank disks, while the membership that all three know refers to the lost
 /// ones.
-fn explore_with_two_blank_disks(disk: fn(DiskId) -> OwnDisk) -> Exploration {
+fn explore_with_two_blank_disks(make_own_disk: fn(DiskId) -> OwnDisk) -> Exploration {
     let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes are a cluster");
     let bounds = Bounds {
         crashes: 1,
@@ -153,8 +153,8 @@ fn explore_with_two_blank_disks(disk: fn(DiskId) -> OwnDisk) -> Exploration {
     let has_requested_votes =
         |state: &State<Raft>| state.network().any(|envelope| envelope.from == NodeId(1));
     world
-        .own_disk(NodeId(2), disk(DiskId(2)))
-        .own_disk(NodeId(3), disk(DiskId(3)))
+        .own_disk(NodeId(2), make_own_disk(DiskId(2)))
+        .own_disk(NodeId(3), make_own_disk(DiskId(3)))
         .always(
             "no blank disk votes, for itself or for another node",
             |state| {

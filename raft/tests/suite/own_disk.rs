@@ -9,8 +9,8 @@ use raft::{Message, Raft};
 
 #[test]
 fn a_leader_needs_its_disk_when_that_may_complete_a_majority() {
-    for (voters, responses) in [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2)] {
-        let mut group = Group::with_leader(voters);
+    for (voter_count, response_count) in [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2)] {
+        let mut group = Group::with_leader(voter_count);
         let node = group.node(1);
         let (last_lsn, _) = node.disk.last_key_value().expect("it has voted");
         let (mut raft, mut effects) = (node.protocol.clone(), Effects::new(*last_lsn));
@@ -19,19 +19,25 @@ fn a_leader_needs_its_disk_when_that_may_complete_a_majority() {
             raft.flush(Time::ZERO, &mut effects);
             raft.status().commit
         };
-        assert!(raft.needs_disk(), "{voters} voters have nothing to commit");
+        assert!(
+            raft.needs_disk(),
+            "{voter_count} voters have nothing to commit"
+        );
         let (token, commands) = (None, Commands::one(b"x"));
         let propose = Request::Propose { token, commands };
         step(&mut raft, Input::Request(propose));
-        for peer in 0..responses {
-            assert!(!raft.needs_disk(), "{peer} of {voters} have responded");
+        for peer in 0..response_count {
+            assert!(!raft.needs_disk(), "{peer} of {voter_count} have responded");
             let (term, matched) = (1, Index(2));
             let message = Message::Appended { term, matched };
             let from = NodeId(2 + peer);
             let commit_index = step(&mut raft, Input::Receive { from, message });
             assert_eq!(commit_index, Index(1));
         }
-        assert!(raft.needs_disk(), "{responses} of {voters} have responded");
+        assert!(
+            raft.needs_disk(),
+            "{response_count} of {voter_count} have responded"
+        );
         let commit_index = step(&mut raft, Input::Durable(last_lsn.next()));
         assert_eq!(commit_index, Index(2));
     }

@@ -8,7 +8,12 @@ use consensus_core::{
 };
 use raft::{Options, Raft, Role};
 
-fn explore(prepare: fn(&mut Raft), node_count: u16, bounds: Bounds, reports: u8) -> Exploration {
+fn explore(
+    prepare: fn(&mut Raft),
+    node_count: u16,
+    bounds: Bounds,
+    reports_max: u8,
+) -> Exploration {
     let members = Members::new((1..=node_count).map(NodeId)).expect("distinct nodes");
     let options = Options {
         pre_vote: false,
@@ -32,7 +37,7 @@ fn explore(prepare: fn(&mut Raft), node_count: u16, bounds: Bounds, reports: u8)
     Model::<Raft>::new(&options, &members, bounds)
         .expect("the options fit")
         .prepare(prepare)
-        .reports(reports)
+        .reports(reports_max)
         .ask(NodeId(1), propose)
         .remember(|event| matches!(event, Event::Committed(_)))
         .after_loss("who lost its leader can elect", survivors_have_leader)

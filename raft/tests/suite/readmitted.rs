@@ -37,13 +37,13 @@ fn membership_log(length: usize) -> impl Iterator<Item = Record> {
         members(&[1, 2, 3], &[], DISK),
     ];
     let entries = history.into_iter().zip(1..).map(|(members, index)| {
-        let place = Place {
+        let position = Place {
             first: Index(index),
             epoch: TERM,
             previous: if index == 1 { Epoch::ZERO } else { TERM },
             kind: EntryKind::Membership,
         };
-        let run = Run::single(place, &members.to_entry());
+        let run = Run::single(position, &members.to_entry());
         Record::Append { run }
     });
     let (term, vote) = (1, None);
@@ -62,10 +62,10 @@ fn expire_election_timeout(node: &mut Node) {
     node.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
 }
 
-fn request_vote(term: u64, last: u64, pre: bool) -> Message {
+fn request_vote(term: u64, last_index: u64, pre: bool) -> Message {
     Message::RequestVote {
         term,
-        last: Index(last),
+        last: Index(last_index),
         last_term: 1,
         pre,
         transfer: false,
@@ -84,13 +84,14 @@ fn a_new_disk_campaigns_only_when_a_voter_entry_names_that_disk() {
         node.protocol.status().role != Role::Follower
     };
     for is_transfer in [false, true] {
-        let by_length = |disk| [1, 2, 4, 5].map(|length| campaigns(disk, length, is_transfer));
+        let campaigns_by_length =
+            |disk| [1, 2, 4, 5].map(|length| campaigns(disk, length, is_transfer));
         assert_eq!(
-            by_length(OwnDisk::replacement(DISK)),
+            campaigns_by_length(OwnDisk::replacement(DISK)),
             [false, false, false, true]
         );
         assert_eq!(
-            by_length(OwnDisk::initial(DiskId(1))),
+            campaigns_by_length(OwnDisk::initial(DiskId(1))),
             [true, true, false, false]
         );
     }
@@ -101,19 +102,19 @@ fn a_new_disk_campaigns_only_when_a_voter_entry_names_that_disk() {
 
 #[test]
 fn a_new_disk_votes_once_its_log_has_its_admission() {
-    let grants = |disk, length, pre| {
+    let grants_vote = |disk, length, pre| {
         let mut node = start_node_3(disk, membership_log(length));
         node.receive(1, request_vote(2, 9, pre));
         let is_granted = |sent: &(_, _)| matches!(sent.1, Message::Vote { granted: true, .. });
         node.take_sent().iter().any(is_granted)
     };
     for pre in [false, true] {
-        let by_length = |disk| [0, 2, 3, 4].map(|length| grants(disk, length, pre));
+        let grants_by_length = |disk| [0, 2, 3, 4].map(|length| grants_vote(disk, length, pre));
         assert_eq!(
-            by_length(OwnDisk::replacement(DISK)),
+            grants_by_length(OwnDisk::replacement(DISK)),
             [false, false, false, true]
         );
-        assert_eq!(by_length(OwnDisk::initial(DiskId(1))), [true; 4]);
+        assert_eq!(grants_by_length(OwnDisk::initial(DiskId(1))), [true; 4]);
     }
 }
 
@@ -156,13 +157,13 @@ fn the_version_of_the_roster_changes_with_the_roster() {
 #[test]
 fn a_new_disk_takes_no_snapshot_with_the_membership_that_it_guesses() {
     let takes_snapshot = |disk, kind| {
-        let place = Place {
+        let position = Place {
             first: Index(1),
             epoch: TERM,
             previous: Epoch::ZERO,
             kind,
         };
-        let run = Run::single(place, &members(&[1, 2], &[], DISK).to_entry());
+        let run = Run::single(position, &members(&[1, 2], &[], DISK).to_entry());
         let (mut node, term, commit) = (start_node_3(disk, []), 1, Index(1));
         node.receive(1, Message::Append { term, run, commit });
         node.report_snapshot(Index(1), TERM);
@@ -183,14 +184,14 @@ fn a_new_disk_takes_no_snapshot_with_the_membership_that_it_guesses() {
 /// gone, and with a shorter timeout its term stayed above the candidate's forever.
 #[test]
 fn a_node_that_has_missed_a_change_stops_raising_its_term() {
-    let raises_term = |candidate, last, hears_leader| {
+    let raises_term = |candidate, last_index, hears_leader| {
         let config = Config {
             pre_vote: false,
             ..config(2, 3)
         };
         let mut node = Node::with_records(config, membership_log(2));
         expire_election_timeout(&mut node);
-        node.receive(candidate, request_vote(1, last, false));
+        node.receive(candidate, request_vote(1, last_index, false));
         if hears_leader {
             let (term, commit) = (2, Index::ZERO);
             node.receive(1, Message::Commit { term, commit });
@@ -212,7 +213,7 @@ fn a_node_that_has_missed_a_change_stops_raising_its_term() {
 #[test]
 fn a_learner_that_blocks_the_only_candidate_leads_until_the_logs_agree() {
     let append_record = |index, term, members: Option<Membership>| {
-        let place = Place {
+        let position = Place {
             first: Index(index),
             epoch: Epoch::of_term(term),
             previous: Epoch::of_term(index - 1),
@@ -222,7 +223,7 @@ fn a_learner_that_blocks_the_only_candidate_leads_until_the_logs_agree() {
             },
         };
         let entry = members.map_or_else(Vec::new, |members| members.to_entry());
-        let run = Run::single(place, &entry);
+        let run = Run::single(position, &entry);
         Record::Append { run }
     };
     let unnamed_disk = DiskId::default();

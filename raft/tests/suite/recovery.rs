@@ -11,13 +11,13 @@ use consensus_core::{
 use raft::{Message, Raft, Record};
 
 fn append(index: u64, previous_term: u64, term: u64) -> Record {
-    let place = Place {
+    let position = Place {
         first: Index(index),
         epoch: Epoch::of_term(term),
         previous: Epoch::of_term(previous_term),
         kind: EntryKind::Command,
     };
-    let run = Run::single(place, b"x");
+    let run = Run::single(position, b"x");
     Record::Append { run }
 }
 
@@ -53,7 +53,7 @@ fn a_released_part_of_an_overwritten_suffix_leaves_no_gap() {
 #[test]
 fn no_entry_is_delivered_until_the_entry_that_it_replaces_is_gone_from_the_disk() {
     // The index of the new leader's entry, and whether it is delivered before the sync.
-    for (index, is_early) in [(2, false), (3, true)] {
+    for (index, is_delivered_before_sync) in [(2, false), (3, true)] {
         let disk = [
             append(1, 0, 1),
             append(2, 1, 1),
@@ -80,7 +80,11 @@ fn no_entry_is_delivered_until_the_entry_that_it_replaces_is_gone_from_the_disk(
             events.any(|event| matches!(event, Event::Committed(run) if run.last() == commit))
         };
         cluster.receive(2, 1, message);
-        assert_eq!(is_delivered(&cluster), is_early, "entry {index}");
+        assert_eq!(
+            is_delivered(&cluster),
+            is_delivered_before_sync,
+            "entry {index}"
+        );
         cluster.sync(1);
         assert!(is_delivered(&cluster), "entry {index}");
     }

@@ -65,13 +65,13 @@ impl<S: StateMachine + 'static> Node<S> {
     /// The commands it asks to be proposed.
     fn take_proposed(&mut self) -> Commands {
         let requests = std::mem::take(&mut self.outbox.requests);
-        let mut proposed = Commands::default();
+        let mut proposed_commands = Commands::default();
         for request in requests {
             if let Request::Propose { commands, .. } = request {
-                proposed.append(commands);
+                proposed_commands.append(commands);
             }
         }
-        proposed
+        proposed_commands
     }
 
     fn deliver(&mut self, event: Event) {
@@ -79,13 +79,13 @@ impl<S: StateMachine + 'static> Node<S> {
     }
 
     fn commit(&mut self, commands: Commands) {
-        let place = Place {
+        let position = Place {
             first: self.service.applied().next(),
             epoch: Epoch::of_term(1),
             previous: Epoch::of_term(1),
             kind: EntryKind::Command,
         };
-        self.deliver(Event::Committed(commands.place(place)));
+        self.deliver(Event::Committed(commands.place(position)));
     }
 }
 
@@ -119,10 +119,10 @@ fn rf87_sessions_are_in_the_snapshot() {
     assert_eq!(first_node.version(), 1);
 
     let mut second_node = Node::new(2, Limits::default());
-    let restored = second_node
+    let restore_result = second_node
         .service
         .restore(first_node.service.frozen(), &mut second_node.outbox);
-    assert_eq!(restored, Ok(()));
+    assert_eq!(restore_result, Ok(()));
     assert_eq!(second_node.service.applied(), Index(2));
     second_node.commit(first_write.clone());
     assert_eq!(
@@ -169,10 +169,10 @@ fn a_restore_responds_only_to_unanswered_calls() {
             }
             new_leader.commit(commands);
         }
-        let restored = old_leader
+        let restore_result = old_leader
             .service
             .restore(new_leader.service.frozen(), &mut old_leader.outbox);
-        assert_eq!(restored, Ok(()));
+        assert_eq!(restore_result, Ok(()));
         assert_eq!(
             old_leader.outbox.answers.len(),
             2,
@@ -282,12 +282,12 @@ fn a_deposed_leader_redirects_clients_even_when_it_accepts_no_more_calls() {
     let busy_call = node.call(1, put("more"));
     node.deliver(leader_changed(None, 2));
     let late_call = node.call(1, put("more"));
-    let rejected = |refusal| Answer::Refused(refusal);
+    let rejection = |refusal| Answer::Refused(refusal);
     assert_eq!(
         node.outbox.answers,
         [
-            (busy_call, rejected(Refusal::Busy)),
-            (late_call, rejected(Refusal::NotLeader(None)))
+            (busy_call, rejection(Refusal::Busy)),
+            (late_call, rejection(Refusal::NotLeader(None)))
         ]
     );
 }
@@ -367,8 +367,8 @@ fn a_repeat_whose_result_was_lost_in_a_crash_is_rejected_as_of_an_expired_sessio
     });
     let retry_commands = node.take_proposed();
     node.commit(retry_commands);
-    let rejected = Answer::Refused(Refusal::SessionExpired);
-    assert_eq!(node.outbox.answers, [(retry_call, rejected)]);
+    let rejection = Answer::Refused(Refusal::SessionExpired);
+    assert_eq!(node.outbox.answers, [(retry_call, rejection)]);
 }
 
 /// The state claims two entries, but this node proposes the first one itself, or reads at it.
@@ -387,8 +387,8 @@ fn a_state_that_is_ahead_of_the_log_of_its_group_stops_the_node() {
     writer.commit(commands);
 
     let mut reader = Node::with_machine(1, OnDiskMachine, Limits::default());
-    let caught_up = Index(2);
-    for index in [caught_up, index] {
+    let caught_up_index = Index(2);
+    for index in [caught_up_index, index] {
         assert_eq!(Service::<Raft>::failure(&reader.service), None);
         reader.deliver(Event::ReadReady { token, index });
     }

@@ -113,9 +113,9 @@ fn a_failure_while_nodes_are_replaced_names_the_seeds_that_repeat_it() {
             )
         };
         let panic = catch_unwind(test).expect_err("it does not start");
-        let text = panic.downcast::<String>().expect("a text");
-        let replay = format!("replay with the seeds {seed}..{}", seed + 1);
-        assert!(text.ends_with(&replay), "{text}");
+        let panic_message = panic.downcast::<String>().expect("a text");
+        let expected_hint = format!("replay with the seeds {seed}..{}", seed + 1);
+        assert!(panic_message.ends_with(&expected_hint), "{panic_message}");
     }
 }
 
@@ -217,11 +217,11 @@ mod planted {
     #[test]
     fn planted_bugs_are_found_within_their_seeds() {
         let mut undetected_bugs = Vec::new();
-        for (fault, seeds, min_failures) in SEED_BUDGETS {
+        for (fault, seed_count, min_failures) in SEED_BUDGETS {
             let plant = |options: &mut raft::Options| {
                 options.fault = Some(fault);
             };
-            let failures = (0..seeds).filter_map(|seed| {
+            let failures = (0..seed_count).filter_map(|seed| {
                 let outcome = run_with::<Raft>(seed, &Settings::default(), &plant, None);
                 let violation = outcome.violation?;
                 (violation.property != "liveness").then_some((seed, violation.property))
@@ -248,7 +248,7 @@ fn the_released_entry_points_take_the_steps_of_their_replacements() {
         operations: 20,
         ..Settings::default()
     };
-    let (options, operator) = (
+    let (options, new_operator) = (
         || RunOptions::<Raft>::new(settings),
         sim::OperatorRun::<Raft>::default,
     );
@@ -275,11 +275,11 @@ fn the_released_entry_points_take_the_steps_of_their_replacements() {
             options().with_operator(ReplaceDisks),
         ),
         (
-            sim::run_with_operator(1, settings, operator()).0,
+            sim::run_with_operator(1, settings, new_operator()).0,
             options().with_operator(All),
         ),
         (
-            sim::run_groups_with_operator(1, settings, 2, operator()).0,
+            sim::run_groups_with_operator(1, settings, 2, new_operator()).0,
             options().with_operator(All).with_groups(2),
         ),
     ] {

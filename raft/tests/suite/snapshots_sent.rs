@@ -24,8 +24,8 @@ fn one_outage_is_one_failure() {
     let mut transfer = Transfer::<Raft>::start(&options(), 0);
     transfer.progress(100);
     transfer.commit(1, 1 << 20);
-    let unreachable = Input::Unreachable(NodeId(transfer.follower));
-    transfer.cluster.input(transfer.leader, unreachable);
+    let unreachable_report = Input::Unreachable(NodeId(transfer.follower));
+    transfer.cluster.input(transfer.leader, unreachable_report);
     transfer.fail();
     assert_eq!(transfer.next_offer(), transfer.first.index);
 }

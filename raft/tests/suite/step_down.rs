@@ -22,13 +22,13 @@ fn the_messages_of_a_leader_that_has_stepped_down_delay_no_election() {
     };
     let mut world = laboratory.world::<Raft>().expect("it starts");
     let old_leader = leader_known_to(&world, NodeId(1)).expect("one leads");
-    let others: Vec<NodeId> = (1..=3)
+    let followers: Vec<NodeId> = (1..=3)
         .map(NodeId)
         .filter(|node| *node != old_leader)
         .collect();
-    for other in &others {
-        world.cut(old_leader, *other);
-        world.cut(*other, old_leader);
+    for follower in &followers {
+        world.cut(old_leader, *follower);
+        world.cut(*follower, old_leader);
     }
     let mut step_deadline = world.now();
     for bytes in 1..=500 {
@@ -38,12 +38,12 @@ fn the_messages_of_a_leader_that_has_stepped_down_delay_no_election() {
         }
         let (peer, id) = (old_leader, SnapshotId(1));
         let progress_report = Request::SnapshotProgress { peer, id, bytes };
-        let node_index = usize::from(others[0].0) - 1;
+        let node_index = usize::from(followers[0].0) - 1;
         let input_result = world.input(node_index, Input::Request(progress_report));
         input_result.expect("no violation");
-        let new_leader = leader_known_to(&world, others[0]);
+        let new_leader = leader_known_to(&world, followers[0]);
         if new_leader.is_some_and(|new_leader| new_leader != old_leader)
-            && new_leader == leader_known_to(&world, others[1])
+            && new_leader == leader_known_to(&world, followers[1])
         {
             assert!(bytes > 50, "bytes that move are contact, for a while");
             return;

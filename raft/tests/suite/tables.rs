@@ -13,13 +13,13 @@ use raft::{Message, Record, Role, Timer};
 fn log_with_terms(terms: &[u64]) -> Vec<Record> {
     let mut previous_term = 0;
     let entry = |(position, term): (usize, &u64)| {
-        let place = Place {
+        let run_position = Place {
             first: Index(position as u64 + 1),
             epoch: Epoch::of_term(*term),
             previous: Epoch::of_term(std::mem::replace(&mut previous_term, *term)),
             kind: EntryKind::Command,
         };
-        let run = Run::single(place, term.to_string().as_bytes());
+        let run = Run::single(run_position, term.to_string().as_bytes());
         Record::Append { run }
     };
     terms.iter().enumerate().map(entry).collect()
@@ -73,14 +73,14 @@ fn rf08_the_last_term_decides_then_the_length() {
 
 /// Three nodes, of which the first leads term 1 and has committed its first entry.
 fn group_with_leader(configure: impl Fn(&mut raft::Config)) -> Group {
-    let node = |id| {
+    let start_node = |id| {
         let mut config = config(id, 3);
         configure(&mut config);
         let mut node = Node::with_records(config, []);
         node.batch([Input::Timer(Timer::Quiet)]);
         node
     };
-    let mut group = Group((1..=3).map(node).collect());
+    let mut group = Group((1..=3).map(start_node).collect());
     group.campaign(1);
     group.settle(|_, _| {});
     assert_eq!(role_and_term(group.node(1)), (Role::Leader, 1));
@@ -106,13 +106,13 @@ fn manifest(index: u64) -> Box<Manifest> {
 /// One message of every kind, of term 2, that a leader of term 1 may get.
 fn higher_term_messages() -> Vec<Message> {
     let (term, last, index, commit) = (2, Index(1), Index(1), Index(1));
-    let place = Place {
+    let run_position = Place {
         first: Index(2),
         epoch: Epoch::of_term(2),
         previous: Epoch::of_term(1),
         kind: EntryKind::Noop,
     };
-    let run = Run::single(place, b"");
+    let run = Run::single(run_position, b"");
     let vote = |pre| Message::Vote {
         term,
         granted: false,
@@ -231,7 +231,7 @@ fn rf35_nothing_is_sent_under_a_term_that_another_leads() {
             Input::Request(Request::Read { token: Token(9) }),
         ]
     };
-    let mut orders = 0;
+    let mut order_count = 0;
     for first in 0..4 {
         for second in (0..4).filter(|i| *i != first) {
             for third in (0..4).filter(|i| ![first, second].contains(i)) {
@@ -248,29 +248,38 @@ fn rf35_nothing_is_sent_under_a_term_that_another_leads() {
                     );
                     assert!(!is_leader_message || message.term() == 1, "{message:?}");
                 }
-                orders += 1;
+                order_count += 1;
             }
         }
     }
-    assert_eq!(orders, 24);
+    assert_eq!(order_count, 24);
 }
 
 /// Repairs the log of node 2 under node 1, whose log node 3 shares. Returns the number of rejected
 /// appends, if node 1 is elected.
-fn repair_and_count_rejections(leader: &[u64], follower: &[u64]) -> usize {
-    let max_term = leader.iter().chain(follower).max().copied().unwrap_or(0);
+fn repair_and_count_rejections(leader_terms: &[u64], follower_terms: &[u64]) -> usize {
+    let max_term = leader_terms
+        .iter()
+        .chain(follower_terms)
+        .max()
+        .copied()
+        .unwrap_or(0);
     let node = |(id, terms)| {
         let mut records = log_with_terms(terms);
         records.push(hard_state(max_term));
         Node::with_records(config(id, 3), records)
     };
-    let mut group = Group([(1, leader), (2, follower), (3, leader)].map(node).into());
+    let mut group = Group(
+        [(1, leader_terms), (2, follower_terms), (3, leader_terms)]
+            .map(node)
+            .into(),
+    );
     let mut rejections = 0;
     group.campaign(1);
     group.settle(|from, message| {
         rejections += usize::from(from == NodeId(2) && matches!(message, Message::Conflict { .. }));
     });
-    let committed = |node: &Node| -> Vec<(Index, Vec<u8>)> {
+    let committed_entries = |node: &Node| -> Vec<(Index, Vec<u8>)> {
         let runs = node.events.iter().filter_map(|event| match event {
             Event::Committed(run) => Some(run),
             _ => None,
@@ -284,14 +293,20 @@ fn repair_and_count_rejections(leader: &[u64], follower: &[u64]) -> usize {
         entries.collect()
     };
     let [committed_1, committed_2, committed_3] =
-        [0, 1, 2].map(|node_index| committed(&group.0[node_index]));
+        [0, 1, 2].map(|node_index| committed_entries(&group.0[node_index]));
     assert_eq!(
         committed_1.len(),
-        leader.len() + 1,
-        "{leader:?} over {follower:?}"
+        leader_terms.len() + 1,
+        "{leader_terms:?} over {follower_terms:?}"
     );
-    assert_eq!(committed_1, committed_2, "{leader:?} over {follower:?}");
-    assert_eq!(committed_1, committed_3, "{leader:?} over {follower:?}");
+    assert_eq!(
+        committed_1, committed_2,
+        "{leader_terms:?} over {follower_terms:?}"
+    );
+    assert_eq!(
+        committed_1, committed_3,
+        "{leader_terms:?} over {follower_terms:?}"
+    );
     rejections
 }
 
@@ -304,8 +319,8 @@ fn distinct_term_count(logs: [&[u64]; 2]) -> usize {
 /// RF-43: the paper's figure 7, a to f: each step skips a follower's whole term.
 #[test]
 fn rf43_figure_7_is_repaired_in_as_many_steps_as_terms() {
-    let leader = [1, 1, 1, 4, 4, 5, 5, 6, 6, 6];
-    let followers: [(&[u64], usize); 6] = [
+    let leader_terms = [1, 1, 1, 4, 4, 5, 5, 6, 6, 6];
+    let cases: [(&[u64], usize); 6] = [
         (&[1, 1, 1, 4, 4, 5, 5, 6, 6], 1),
         (&[1, 1, 1, 4], 1),
         (&[1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 6], 0),
@@ -313,13 +328,13 @@ fn rf43_figure_7_is_repaired_in_as_many_steps_as_terms() {
         (&[1, 1, 1, 4, 4, 4, 4], 1),
         (&[1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3], 1),
     ];
-    for (follower, rejections) in followers {
+    for (follower_terms, rejections) in cases {
         assert_eq!(
-            repair_and_count_rejections(&leader, follower),
+            repair_and_count_rejections(&leader_terms, follower_terms),
             rejections,
-            "{follower:?}"
+            "{follower_terms:?}"
         );
-        assert!(rejections <= distinct_term_count([&leader, follower]));
+        assert!(rejections <= distinct_term_count([&leader_terms, follower_terms]));
     }
 }
 
@@ -327,12 +342,12 @@ fn rf43_figure_7_is_repaired_in_as_many_steps_as_terms() {
 fn all_logs_up_to(length: usize) -> Vec<Vec<u64>> {
     let mut logs = vec![vec![]];
     for position in 0..length {
-        let longest: Vec<_> = logs
+        let longest_logs: Vec<_> = logs
             .iter()
             .filter(|log| log.len() == position)
             .cloned()
             .collect();
-        for log in longest {
+        for log in longest_logs {
             let min_term = log.last().copied().unwrap_or(1);
             logs.extend((min_term..=3).map(|term| [&log[..], &[term]].concat()));
         }
@@ -343,27 +358,30 @@ fn all_logs_up_to(length: usize) -> Vec<Vec<u64>> {
 /// RF-43, every pair of logs that one history can leave behind: repaired, and no matching prefix lost.
 #[test]
 fn rf43_every_pair_of_logs_is_repaired_in_as_many_steps_as_terms() {
-    let (mut pairs, mut max_rejections) = (0, 0);
-    for leader in all_logs_up_to(5) {
-        for follower in all_logs_up_to(5) {
+    let (mut pair_count, mut max_rejections) = (0, 0);
+    for leader_terms in all_logs_up_to(5) {
+        for follower_terms in all_logs_up_to(5) {
             // Log matching: logs with the same term at an index are identical up to that index.
-            let agree = |position: usize| {
-                leader.get(position) == follower.get(position) && position < leader.len()
+            let terms_match_at = |position: usize| {
+                leader_terms.get(position) == follower_terms.get(position)
+                    && position < leader_terms.len()
             };
-            let last_match = (0..5).rev().find(|position| agree(*position));
-            if last_match.is_some_and(|last_match| leader[..last_match] != follower[..last_match]) {
+            let last_match = (0..5).rev().find(|position| terms_match_at(*position));
+            if last_match.is_some_and(|last_match| {
+                leader_terms[..last_match] != follower_terms[..last_match]
+            }) {
                 continue;
             }
-            let rejections = repair_and_count_rejections(&leader, &follower);
+            let rejections = repair_and_count_rejections(&leader_terms, &follower_terms);
             assert!(
-                rejections <= distinct_term_count([&leader, &follower]),
-                "{leader:?} over {follower:?}: {rejections}"
+                rejections <= distinct_term_count([&leader_terms, &follower_terms]),
+                "{leader_terms:?} over {follower_terms:?}: {rejections}"
             );
-            (pairs, max_rejections) = (pairs + 1, max_rejections.max(rejections));
+            (pair_count, max_rejections) = (pair_count + 1, max_rejections.max(rejections));
         }
     }
-    println!("{pairs} pairs, {max_rejections} rejections at most");
-    assert!(pairs > 1_000, "{pairs}");
+    println!("{pair_count} pairs, {max_rejections} rejections at most");
+    assert!(pair_count > 1_000, "{pair_count}");
 }
 
 type Disk = Vec<(Lsn, Record)>;
@@ -376,13 +394,13 @@ fn compacted_disk() -> (Disk, Vec<(Lsn, Lsn)>) {
     let mut node = Node::with_records(config, []);
     node.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
     let mut steps = Vec::new();
-    let mut last = 1;
+    let mut last_index = 1;
     for round in 0..3 {
-        for number in 0..70_u64 {
-            node.propose(Commands::one(&[round, number as u8]));
-            last += 1;
+        for command_index in 0..70_u64 {
+            node.propose(Commands::one(&[round, command_index as u8]));
+            last_index += 1;
         }
-        node.report_snapshot(Index(last), Epoch::of_term(1));
+        node.report_snapshot(Index(last_index), Epoch::of_term(1));
         let last_written_lsn = |node: &Node| node.disk.last_key_value().map(|(lsn, _)| *lsn);
         node.batch([Input::Reclaim(
             last_written_lsn(&node).expect("something").next(),
@@ -407,32 +425,34 @@ fn rf83_every_order_of_snapshot_and_compaction_boots_and_a_gap_does_not() {
     let (disk, steps) = compacted_disk();
     let mut checked_count = 0;
     for (position, (lsn, record)) in disk.iter().enumerate() {
-        let released = steps.iter().filter(|(written, _)| written <= lsn);
-        let released = released.map(|(_, released)| *released).max();
-        let released = released.unwrap_or(Lsn(1));
-        let written = &disk[..=position];
-        let last = written
+        let past_steps = steps.iter().filter(|(written_lsn, _)| written_lsn <= lsn);
+        let released_lsn = past_steps.map(|(_, released_lsn)| *released_lsn).max();
+        let released_lsn = released_lsn.unwrap_or(Lsn(1));
+        let written_records = &disk[..=position];
+        let last_index = written_records
             .iter()
-            .fold(Index::ZERO, |last, (_, record)| match record {
+            .fold(Index::ZERO, |last_index, (_, record)| match record {
                 Record::Append { run } => run.last(),
-                _ => last,
+                _ => last_index,
             });
-        let snapshots = written.iter().filter_map(|(_, record)| match record {
-            Record::Snapshot { manifest } => Some(manifest.index),
-            _ => None,
-        });
+        let snapshots = written_records
+            .iter()
+            .filter_map(|(_, record)| match record {
+                Record::Snapshot { manifest } => Some(manifest.index),
+                _ => None,
+            });
         let newest_snapshot = snapshots.max().unwrap_or(Index::ZERO);
         // The disk may have deleted anything from none to all of the released records.
-        for from in [Lsn(1), Lsn(released.0 / 2), released] {
-            let retained: Vec<_> = written
+        for from in [Lsn(1), Lsn(released_lsn.0 / 2), released_lsn] {
+            let retained_records: Vec<_> = written_records
                 .iter()
                 .filter(|(lsn, _)| *lsn >= from)
                 .cloned()
                 .collect();
-            let recovered = recover_log_range(&retained);
+            let recovered_range = recover_log_range(&retained_records);
             assert_eq!(
-                recovered,
-                Ok((newest_snapshot, last)),
+                recovered_range,
+                Ok((newest_snapshot, last_index)),
                 "from {from} to {lsn}: {record:?}"
             );
             checked_count += 1;
@@ -440,15 +460,15 @@ fn rf83_every_order_of_snapshot_and_compaction_boots_and_a_gap_does_not() {
     }
     assert!(checked_count > 600, "{checked_count}");
     // Drop one entry more than was released.
-    let (written, released) = steps[0];
+    let (written_lsn, released_lsn) = steps[0];
     let recover_without = |dropped_count: usize| {
-        let retained = disk
+        let retained_records = disk
             .iter()
-            .filter(|(lsn, _)| (released..=written).contains(lsn));
+            .filter(|(lsn, _)| (released_lsn..=written_lsn).contains(lsn));
         let later_appends = disk
             .iter()
-            .filter(|(lsn, record)| *lsn > written && matches!(record, Record::Append { .. }));
-        let records = retained.chain(later_appends.skip(dropped_count).take(5));
+            .filter(|(lsn, record)| *lsn > written_lsn && matches!(record, Record::Append { .. }));
+        let records = retained_records.chain(later_appends.skip(dropped_count).take(5));
         recover_log_range(&records.cloned().collect::<Vec<_>>())
     };
     recover_without(0).expect("the entries follow the snapshot");

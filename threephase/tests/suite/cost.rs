@@ -14,28 +14,33 @@ const MESSAGE_DELAY: Duration = Duration::from_millis(1);
 /// Short enough not to reorder events, so that the time of an event shows its delays and syncs.
 const SYNC_LATENCY: Duration = Duration::from_micros(1);
 
-/// One transaction over `n` nodes from `first_participant` on; all vote yes, except optionally the last.
+/// One transaction over `participant_count` nodes from `first_participant` on; all vote yes, except optionally the last.
 /// Node 1 coordinates.
-fn measure_cost(mode: Mode, first_participant: u16, n: u16, all_vote_yes: bool) -> Bill {
+fn measure_cost(
+    mode: Mode,
+    first_participant: u16,
+    participant_count: u16,
+    all_vote_yes: bool,
+) -> Bill {
     let options = Options {
         mode,
         ..Options::default()
     };
     let laboratory = Laboratory {
-        nodes: usize::from(first_participant + n - 1),
+        nodes: usize::from(first_participant + participant_count - 1),
         options,
         delay: MESSAGE_DELAY,
         sync: SYNC_LATENCY,
         settle: MESSAGE_DELAY * 50,
         ..Laboratory::default()
     };
-    let vote = |i: u16| match all_vote_yes || i + 1 < n {
+    let vote = |i: u16| match all_vote_yes || i + 1 < participant_count {
         true => Vote::Yes { redo: Bytes::new() },
         false => Vote::No {
             reason: Bytes::new(),
         },
     };
-    let votes: Vec<_> = (0..n)
+    let votes: Vec<_> = (0..participant_count)
         .map(|i| (NodeId(first_participant + i), vote(i)))
         .collect();
     let cost = laboratory.transact::<ThreePhase>(&votes);
@@ -44,9 +49,9 @@ fn measure_cost(mode: Mode, first_participant: u16, n: u16, all_vote_yes: bool) 
 
 /// The number of message delays and of sequential syncs up to a point in time.
 fn delays_and_syncs(elapsed: Duration) -> (u128, u128) {
-    let (delay, sync) = (MESSAGE_DELAY.as_nanos(), SYNC_LATENCY.as_nanos());
+    let (delay_nanos, sync_nanos) = (MESSAGE_DELAY.as_nanos(), SYNC_LATENCY.as_nanos());
     let nanos = elapsed.as_nanos();
-    (nanos / delay, nanos % delay / sync)
+    (nanos / delay_nanos, nanos % delay_nanos / sync_nanos)
 }
 
 /// Each node's counts of records, forced records and messages.
@@ -112,19 +117,19 @@ fn a_co_located_coordinator_saves_one_message_per_round() {
 fn quorum_mode_costs_no_extra_messages() {
     for n in [3, 5, 7] {
         for first_participant in [1, 2] {
-            let (quorum, classic) = (
+            let (quorum_cost, classic_cost) = (
                 measure_cost(Mode::Quorum, first_participant, n, true),
                 measure_cost(Mode::Classic, first_participant, n, true),
             );
-            assert_eq!(quorum.outcome, Some(Outcome::Commit));
-            assert_eq!(quorum.messages(), classic.messages());
+            assert_eq!(quorum_cost.outcome, Some(Outcome::Commit));
+            assert_eq!(quorum_cost.messages(), classic_cost.messages());
             assert_eq!(
-                delays_and_syncs(quorum.answered),
-                delays_and_syncs(classic.answered)
+                delays_and_syncs(quorum_cost.answered),
+                delays_and_syncs(classic_cost.answered)
             );
             assert_eq!(
-                delays_and_syncs(quorum.known),
-                delays_and_syncs(classic.known)
+                delays_and_syncs(quorum_cost.known),
+                delays_and_syncs(classic_cost.known)
             );
         }
     }
@@ -139,12 +144,12 @@ fn an_abort_costs_one_phase_and_no_record_at_the_coordinator() {
         assert_eq!(cost.outcome, Some(Outcome::Abort));
         let counts = counts_per_node(&cost);
         assert_eq!((counts[0].0, counts[0].1), (0, 0));
-        let last = counts[counts.len() - 1];
-        assert_eq!((last.0, last.1), (0, 0));
+        let no_voter_counts = counts[counts.len() - 1];
+        assert_eq!((no_voter_counts.0, no_voter_counts.1), (0, 0));
         // The other participants log a vote and an abort.
-        let others = &counts[1..counts.len() - 1];
+        let yes_voter_counts = &counts[1..counts.len() - 1];
         assert!(
-            others.iter().all(|(_, forced, _)| *forced == 2),
+            yes_voter_counts.iter().all(|(_, forced, _)| *forced == 2),
             "{counts:?}"
         );
         assert_eq!(cost.messages(), 4 * u64::from(n));

@@ -43,8 +43,8 @@ fn no_participant_works_while_another_is_unreachable() {
     cluster.settle_without(&[3]);
     assert!(cluster.node(2).events.is_empty());
     cluster.expire(1, Timer::Coordinator(first(1)));
-    let timeout = AbortReason::Timeout { node: NodeId(3) };
-    assert_eq!(cluster.answer(1), Some((Outcome::Abort, timeout)));
+    let timeout_reason = AbortReason::Timeout { node: NodeId(3) };
+    assert_eq!(cluster.answer(1), Some((Outcome::Abort, timeout_reason)));
     assert_eq!(cluster.node(1).protocol.status().live, 0);
     cluster.begin(2, &[2, 3]);
     cluster.settle();
@@ -95,14 +95,20 @@ fn a_non_participating_coordinator_keeps_no_participant_state() {
 /// A participant retains a transaction's outcome for as long as others may ask, but not its work.
 #[test]
 fn the_work_of_a_finished_transaction_is_dropped() {
-    for (refusing, outcome) in [(vec![], Outcome::Commit), (vec![3], Outcome::Abort)] {
+    for (no_voters, outcome) in [(vec![], Outcome::Commit), (vec![3], Outcome::Abort)] {
         for restarts in [false, true] {
             let mut cluster = Cluster::<ThreePhase>::new(3, &Options::default());
-            cluster.refusing = refusing.clone();
+            cluster.refusing = no_voters.clone();
             let work = Bytes::from(vec![7; 64]);
             let token = Token(1);
-            let parts = [2, 3].map(|node| (NodeId(node), work.clone())).to_vec();
-            cluster.ask(1, Request::Begin { token, work: parts });
+            let work_by_participant = [2, 3].map(|node| (NodeId(node), work.clone())).to_vec();
+            cluster.ask(
+                1,
+                Request::Begin {
+                    token,
+                    work: work_by_participant,
+                },
+            );
             cluster.settle();
             assert_eq!(cluster.outcome(2, first(1)), Some(outcome));
             if restarts {
@@ -122,15 +128,15 @@ fn the_work_of_a_finished_transaction_is_dropped() {
 
 #[test]
 fn timeouts_may_have_their_maximum_values() {
-    let huge_timeout = Options {
+    let huge_timeout_options = Options {
         votes: Duration::MAX,
         ..Options::default()
     };
     let huge_timeout_and_bound = Options {
         bound: Duration::MAX,
-        ..huge_timeout.clone()
+        ..huge_timeout_options.clone()
     };
-    for options in [huge_timeout, huge_timeout_and_bound] {
+    for options in [huge_timeout_options, huge_timeout_and_bound] {
         assert!(ThreePhase::timeouts(&options).is_some());
         assert!(ThreePhase::harmful_after(&options) > Duration::from_secs(1));
         let mut cluster = Cluster::<ThreePhase>::new(3, &options);

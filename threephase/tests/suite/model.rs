@@ -17,16 +17,16 @@ fn options(mode: Mode) -> Options {
     }
 }
 
-/// Nodes 1 to `nodes` take part; node 1 coordinates.
-fn explore(options: &Options, nodes: u16, bounds: Bounds) -> Exploration {
-    build_world(options, nodes, bounds).explore()
+/// Nodes 1 to `node_count` take part; node 1 coordinates.
+fn explore(options: &Options, node_count: u16, bounds: Bounds) -> Exploration {
+    build_world(options, node_count, bounds).explore()
 }
 
-fn build_world(options: &Options, nodes: u16, bounds: Bounds) -> World<ThreePhase> {
-    let participants: Vec<_> = (1..=nodes).collect();
+fn build_world(options: &Options, node_count: u16, bounds: Bounds) -> World<ThreePhase> {
+    let participants: Vec<_> = (1..=node_count).collect();
     let mut requests = vec![begin(1, &participants)];
     requests.extend(participants.iter().map(|node| yes(*node)));
-    commit::world(options, nodes, bounds, &requests).expect("the options fit")
+    commit::world(options, node_count, bounds, &requests).expect("the options fit")
 }
 
 const NO_CRASHES: Bounds = Bounds {
@@ -77,16 +77,20 @@ fn classic_mode_has_one_outcome_while_no_node_is_silent() {
 /// timers fire only when nothing else can happen. The node restarts at any later point.
 #[test]
 fn classic_mode_has_one_outcome_through_a_crash_that_is_noticed_in_time() {
-    for (nodes, alarms) in [(2, 3), (3, 3)] {
+    for (node_count, alarms) in [(2, 3), (3, 3)] {
         let bounds = Bounds {
             crashes: 1,
             alarms,
             ..NO_CRASHES
         };
-        let report = build_world(&options(Mode::Classic), nodes, bounds)
+        let report = build_world(&options(Mode::Classic), node_count, bounds)
             .synchronous()
             .explore();
-        report.assert_complete(&format!("classic, synchronous, {nodes} sites"), 1_000, &[]);
+        report.assert_complete(
+            &format!("classic, synchronous, {node_count} sites"),
+            1_000,
+            &[],
+        );
     }
 }
 
@@ -116,12 +120,12 @@ mod planted {
     use threephase::PlantedBug;
 
     #[track_caller]
-    fn assert_bug_found(fault: PlantedBug, mode: Mode, nodes: u16, bounds: Bounds) {
+    fn assert_bug_found(fault: PlantedBug, mode: Mode, node_count: u16, bounds: Bounds) {
         let options = Options {
             fault: Some(fault),
             ..options(mode)
         };
-        let report = explore(&options, nodes, bounds);
+        let report = explore(&options, node_count, bounds);
         eprintln!("{fault:?}: {report}");
         assert!(report.counterexample.is_some(), "{fault:?}: {report}");
     }

@@ -12,9 +12,9 @@ use threephase::{Epoch, Message, Mode, Options, Record, Stage, ThreePhase, Timer
 
 type Cluster = manual_cluster::Cluster<ThreePhase>;
 
-fn cluster(nodes: u16, mode: Mode) -> Cluster {
+fn cluster(node_count: u16, mode: Mode) -> Cluster {
     Cluster::new(
-        nodes,
+        node_count,
         &Options {
             mode,
             ..Options::default()
@@ -28,9 +28,9 @@ const MODES: [Mode; 2] = [Mode::Classic, Mode::Quorum];
 const T: Transaction = first(1);
 
 /// A transaction over all nodes, after `deliveries` messages have arrived.
-fn cluster_after_deliveries(nodes: u16, mode: Mode, deliveries: usize) -> Cluster {
-    let mut cluster = cluster(nodes, mode);
-    let participants: Vec<u16> = (1..=nodes).collect();
+fn cluster_after_deliveries(node_count: u16, mode: Mode, deliveries: usize) -> Cluster {
+    let mut cluster = cluster(node_count, mode);
+    let participants: Vec<u16> = (1..=node_count).collect();
     cluster.begin(1, &participants);
     for _ in 0..deliveries {
         let (_, to, _) = cluster.network[0];
@@ -52,25 +52,25 @@ fn run_until_pre_commit(cluster: &mut Cluster) {
 }
 
 /// The number of messages from the start of a transaction until none is in flight.
-fn total_deliveries(nodes: u16, mode: Mode) -> usize {
+fn total_deliveries(node_count: u16, mode: Mode) -> usize {
     (0..)
         .find(|count| {
-            cluster_after_deliveries(nodes, mode, *count)
+            cluster_after_deliveries(node_count, mode, *count)
                 .network
                 .is_empty()
         })
         .expect("it ends")
 }
 
-/// `node` times out while `down` are silent. It campaigns, and waits for their reports until its
+/// `node` times out while `down_nodes` are silent. It campaigns, and waits for their reports until its
 /// timer fires.
-fn campaign(cluster: &mut Cluster, node: u16, down: &[u16]) {
+fn campaign(cluster: &mut Cluster, node: u16, down_nodes: &[u16]) {
     cluster.expire(node, Timer::Participant(T));
-    cluster.settle_without(down);
+    cluster.settle_without(down_nodes);
     // Once for the reports of the silent nodes, once for their acknowledgements.
     for _ in 0..2 {
         cluster.expire(node, Timer::Election(T));
-        cluster.settle_without(down);
+        cluster.settle_without(down_nodes);
     }
 }
 
@@ -93,8 +93,8 @@ fn a_missing_vote_aborts_in_time() {
         assert_eq!(cluster.answer(1), None);
         cluster.expire(1, Timer::Coordinator(T));
         cluster.settle();
-        let timeout = AbortReason::Timeout { node: NodeId(3) };
-        assert_eq!(cluster.answer(1), Some((Outcome::Abort, timeout)));
+        let timeout_reason = AbortReason::Timeout { node: NodeId(3) };
+        assert_eq!(cluster.answer(1), Some((Outcome::Abort, timeout_reason)));
         assert_eq!(
             outcomes(&mut cluster, &[1, 2, 3]),
             [Some(Outcome::Abort)].into()
@@ -106,17 +106,18 @@ fn a_missing_vote_aborts_in_time() {
 /// Whatever step the run is stopped at, where one disk holds a commit every disk holds a pre-commit.
 #[test]
 fn no_site_commits_while_another_is_uncertain() {
-    for nodes in [2, 3, 5] {
-        for deliveries in 0..=total_deliveries(nodes, Mode::Classic) {
-            let mut cluster = cluster_after_deliveries(nodes, Mode::Classic, deliveries);
+    for node_count in [2, 3, 5] {
+        for deliveries in 0..=total_deliveries(node_count, Mode::Classic) {
+            let mut cluster = cluster_after_deliveries(node_count, Mode::Classic, deliveries);
             let is_commit = |r: &Record| {
                 matches!(r, Record::Committed { .. })
                     || matches!(r, Record::Decided { outcome, .. } if *outcome == Outcome::Commit)
             };
             let is_pre_commit = |r: &Record| matches!(r, Record::Attempted { .. });
-            let any_committed = (1..=nodes).any(|node| has_record(&mut cluster, node, is_commit));
+            let any_committed =
+                (1..=node_count).any(|node| has_record(&mut cluster, node, is_commit));
             let all_pre_committed =
-                (1..=nodes).all(|node| has_record(&mut cluster, node, is_pre_commit));
+                (1..=node_count).all(|node| has_record(&mut cluster, node, is_pre_commit));
             assert!(
                 !any_committed || all_pre_committed,
                 "after {deliveries} messages"
@@ -426,11 +427,11 @@ fn an_orphan_of_the_resource_is_aborted_and_a_commit_is_not() {
         cluster.refusing = vec![1];
         cluster.begin(2, &[1, 2]);
         cluster.settle();
-        let second = Transaction { sequence: 2, ..T };
+        let second_transaction = Transaction { sequence: 2, ..T };
         cluster.node(2).events.clear();
-        let transactions = vec![second];
+        let transactions = vec![second_transaction];
         cluster.ask(2, Request::FoundPrepared { transactions });
-        assert_eq!(cluster.outcome(2, second), Some(Outcome::Abort));
+        assert_eq!(cluster.outcome(2, second_transaction), Some(Outcome::Abort));
     }
 }
 
@@ -449,10 +450,13 @@ fn a_commit_that_is_prepared_again_is_committed_again() {
         let state = Bytes::from_static(b"both");
         cluster.ask(2, Request::Checkpoint { state });
         cluster.node(2).events.clear();
-        let second = Transaction { sequence: 2, ..T };
-        let transactions = vec![second];
+        let second_transaction = Transaction { sequence: 2, ..T };
+        let transactions = vec![second_transaction];
         cluster.ask(2, Request::FoundPrepared { transactions });
-        assert_eq!(cluster.outcome(2, second), Some(Outcome::Commit));
+        assert_eq!(
+            cluster.outcome(2, second_transaction),
+            Some(Outcome::Commit)
+        );
     }
 }
 

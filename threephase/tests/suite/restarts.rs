@@ -66,7 +66,7 @@ fn a_participant_that_has_only_read_is_not_counted_as_in_doubt() {
     cluster.silent = vec![2, 3];
     cluster.begin(1, &[2, 3]);
     cluster.settle();
-    for (node, vote, count) in [
+    for (node, vote, in_doubt_count) in [
         (2, Vote::Yes { redo: "it".into() }, 1),
         (3, Vote::ReadOnly, 0),
     ] {
@@ -78,8 +78,8 @@ fn a_participant_that_has_only_read_is_not_counted_as_in_doubt() {
             .protocol
             .unresolved()
             .expect("it may have some");
-        assert_eq!(unresolved.in_doubt, count);
-        assert_eq!(unresolved.since.is_some(), count > 0);
+        assert_eq!(unresolved.in_doubt, in_doubt_count);
+        assert_eq!(unresolved.since.is_some(), in_doubt_count > 0);
         assert_eq!(cluster.node(node).protocol.status().in_doubt.len(), 1);
     }
 }
@@ -111,8 +111,8 @@ fn a_restarted_coordinator_responds_when_the_participants_have_decided() {
     let (token, transaction) = (Token(2), T);
     cluster.ask(1, Request::Inquire { token, transaction });
     cluster.settle();
-    let forgotten = Event::Forgotten { token, transaction };
-    assert!(!cluster.node(1).events.contains(&forgotten));
+    let forgotten_event = Event::Forgotten { token, transaction };
+    assert!(!cluster.node(1).events.contains(&forgotten_event));
     assert_eq!(cluster.answer(2), None);
     cluster.expire(2, Timer::Participant(T));
     cluster.settle();

@@ -33,7 +33,7 @@ consensus_core::scenario_tests! { corpus(), catching threephase::PlantedBug =>
 /// A majority of two participants is both, so neither ends a transaction without the other.
 #[test]
 fn one_of_two_participants_is_no_majority() {
-    let text = "nodes 2 mode=quorum
+    let script = "nodes 2 mode=quorum
         deliver all
         begin a T a b
         deliver a->b CanCommit
@@ -46,5 +46,5 @@ fn one_of_two_participants_is_no_majority() {
         heal
         until converged
         expect outcome T abort";
-    play_with::<ThreePhase, CommitWords>(text, &Options::set).expect("b waits for a");
+    play_with::<ThreePhase, CommitWords>(script, &Options::set).expect("b waits for a");
 }

@@ -82,13 +82,13 @@ fn quorum_mode_terminates_although_its_bound_is_too_short() {
     };
     // Regression: seed 653 did not terminate when every election had the same timeout.
     for seed in (0..20).chain([653]) {
-        let short_timeouts = |options: &mut Options| {
+        let shorten_timeouts = |options: &mut Options| {
             force_mode(options, Mode::Quorum);
             options.bound = std::time::Duration::from_millis(5);
             options.votes = std::time::Duration::from_millis(40);
             options.eager = true;
         };
-        let outcome = run_with::<ThreePhase>(seed, &settings, &short_timeouts, None);
+        let outcome = run_with::<ThreePhase>(seed, &settings, &shorten_timeouts, None);
         let violation = outcome.violation;
         assert!(violation.is_none(), "seed {seed}: {violation:?}");
     }
@@ -138,16 +138,17 @@ mod planted {
     #[test]
     fn every_planted_bug_is_found_within_its_seeds() {
         for fault in PlantedBug::ALL {
-            let (seeds, mode) = seed_budget_and_mode(fault);
+            let (seed_count, mode) = seed_budget_and_mode(fault);
             let plant = |options: &mut Options| {
                 force_mode(options, mode);
                 options.fault = Some(fault);
             };
-            let violation = first_violation::<ThreePhase>(0..seeds, &Settings::default(), &plant);
+            let violation =
+                first_violation::<ThreePhase>(0..seed_count, &Settings::default(), &plant);
             println!("{fault:?}: {violation:?}");
             assert!(
-                violation.is_some() || seeds == 0,
-                "{fault:?} survived {seeds} seeds"
+                violation.is_some() || seed_count == 0,
+                "{fault:?} survived {seed_count} seeds"
             );
         }
     }

@@ -67,25 +67,28 @@ impl postgres::Perform for Bank {
 
 /// Reports why the database is not available yet, and waits: a node may be started before its
 /// database.
-async fn wait(logged: &mut String, error: &(dyn Error + 'static)) {
+async fn wait_for_database(last_logged_message: &mut String, error: &(dyn Error + 'static)) {
     let message = net_quic::explain(error);
-    if *logged != message {
+    if *last_logged_message != message {
         tracing::warn!("waiting for the database: {message}");
-        *logged = message;
+        *last_logged_message = message;
     }
     sleep(Duration::from_millis(200)).await;
 }
 
 /// Prints a participant's failures and unsettled transactions whenever they change.
-fn report(problems: impl Fn() -> Vec<String> + Send + 'static) {
+fn report_problems(problems: impl Fn() -> Vec<String> + Send + 'static) {
     tokio::spawn(async move {
-        let mut logged = Vec::new();
+        let mut logged_problems = Vec::new();
         loop {
             let problems = problems();
-            for line in problems.iter().filter(|line| !logged.contains(*line)) {
+            for line in problems
+                .iter()
+                .filter(|line| !logged_problems.contains(*line))
+            {
                 tracing::warn!("{line}");
             }
-            logged = problems;
+            logged_problems = problems;
             sleep(Duration::from_secs(1)).await;
         }
     });
@@ -100,9 +103,9 @@ pub(crate) async fn postgres(database: &str, cluster: ClusterId) -> AnyResult<Po
 
     let (database, tls) = postgres::parse(database)?;
     let settings = postgres::Settings::new(database, cluster);
-    let mut logged = String::new();
+    let mut last_logged_message = String::new();
     loop {
-        let schema = async {
+        let create_schema = async {
             let (client, connection) = settings.database.connect(tls.clone()).await?;
             let connection = tokio::spawn(connection);
             // Create the tables only if they are missing. `CREATE TABLE` may wait for the locks of
@@ -114,14 +117,14 @@ pub(crate) async fn postgres(database: &str, cluster: ClusterId) -> AnyResult<Po
             drop(client);
             connection.await.unwrap_or(Ok(()))
         };
-        match schema.await {
+        match create_schema.await {
             Ok(()) => break,
-            Err(error) => wait(&mut logged, &error).await,
+            Err(error) => wait_for_database(&mut last_logged_message, &error).await,
         }
     }
     let bank = Postgres::start_with(settings, Bank, tls).await?;
     let watch = bank.watch();
-    report(move || {
+    report_problems(move || {
         let unsettled = watch.unsettled().into_iter().map(|entry| entry.to_string());
         unsettled.chain(watch.failure()).collect()
     });
@@ -133,21 +136,23 @@ pub(crate) use with_mysql::mysql;
 
 #[cfg(feature = "mysql")]
 mod with_mysql {
-    use super::{Account, AnyResult, Bank, NO_FUNDS, rejection_reason, report, wait};
+    use super::{
+        Account, AnyResult, Bank, NO_FUNDS, rejection_reason, report_problems, wait_for_database,
+    };
     use bytes::Bytes;
     use consensus_core::{ClusterId, NodeId};
     use mysql_async::{Conn, Error, Opts, prelude::Queryable as _};
     use twophase::mysql::{self, Mysql, Perform, Refusal, Settings};
 
     /// The server's error code for a duplicate key.
-    const DUPLICATE: u16 = 1062;
+    const DUPLICATE_KEY: u16 = 1062;
 
     impl Perform for Bank {
         async fn perform(&self, connection: &mut Conn, work: Bytes) -> Result<(), Refusal> {
             let Account { name, amount } = Account::read(&work).ok_or("this is not a payment")?;
             let insert = "INSERT INTO payment VALUES (?, ?)";
             match connection.exec_drop(insert, (name, amount)).await {
-                Err(Error::Server(server_error)) if server_error.code == DUPLICATE => {
+                Err(Error::Server(server_error)) if server_error.code == DUPLICATE_KEY => {
                     // Use a locking read to get the current row, not this transaction's snapshot.
                     let select = "SELECT amount FROM payment WHERE name = ? LOCK IN SHARE MODE";
                     let paid_amount = connection.exec_first(select, (name,)).await?;
@@ -155,7 +160,7 @@ mod with_mysql {
                         paid_amount.ok_or("the payment is there, and cannot be read")?;
                     return Err(rejection_reason(paid_amount, amount).into());
                 }
-                inserted => inserted?,
+                insert_result => insert_result?,
             }
             let update =
                 "UPDATE account SET balance = balance + ? WHERE id = 1 AND balance + ? >= 0";
@@ -170,16 +175,19 @@ mod with_mysql {
     /// A bank in MariaDB or MySQL.
     pub(crate) async fn mysql(url: &str, cluster: ClusterId, node: NodeId) -> AnyResult<Mysql> {
         let settings = Settings::new(mysql::parse(url)?, cluster, node);
-        let mut logged = String::new();
+        let mut last_logged_message = String::new();
         loop {
             match make_tables(&settings.database).await {
                 Ok(()) => break,
-                Err(error) => wait(&mut logged, &mysql::MysqlError::from(error)).await,
+                Err(error) => {
+                    wait_for_database(&mut last_logged_message, &mysql::MysqlError::from(error))
+                        .await
+                }
             }
         }
         let bank = Mysql::start(settings, Bank).await?;
         let watch = bank.watch();
-        report(move || {
+        report_problems(move || {
             let unsettled = watch.unsettled().into_iter().map(|entry| entry.to_string());
             unsettled.chain(watch.failure()).collect()
         });

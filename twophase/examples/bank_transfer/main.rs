@@ -59,26 +59,26 @@ const USAGE: &str = "usage: bank_transfer DIR ADDRESS,ADDRESS,ADDRESS COMMAND
 
 const COORDINATOR: NodeId = NodeId(1);
 const PAYER: NodeId = NodeId(2);
-const IS_PAID: NodeId = NodeId(3);
+const PAYEE: NodeId = NodeId(3);
 
 /// The cluster's directory and size.
 struct Cluster {
     dir: ClusterDir,
-    nodes: usize,
+    node_count: usize,
 }
 
 impl Cluster {
     /// Whether the coordinator is replicated across all nodes.
     const fn is_replicated(&self) -> bool {
-        self.nodes > 3
+        self.node_count > 3
     }
 
     /// Parses the ID of a node without a database.
     fn coordinator(&self, text: &str) -> AnyResult<NodeId> {
         match text.parse::<u16>() {
-            Ok(number) if number == COORDINATOR.0 => Ok(COORDINATOR),
-            Ok(number) if number > IS_PAID.0 && usize::from(number) <= self.nodes => {
-                Ok(NodeId(number))
+            Ok(node_id) if node_id == COORDINATOR.0 => Ok(COORDINATOR),
+            Ok(node_id) if node_id > PAYEE.0 && usize::from(node_id) <= self.node_count => {
+                Ok(NodeId(node_id))
             }
             _ => Err(USAGE.into()),
         }
@@ -89,13 +89,13 @@ impl Cluster {
 pub(crate) async fn main() -> ExitCode {
     // A bounded queue, so that a stalled reader of standard error cannot block a node.
     let (mut stderr, _flush) = tracing_appender::non_blocking(std::io::stderr());
-    let words: Vec<String> = env::args().skip(1).collect();
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    if let [_, _, "run", ..] = words[..] {
-        let log = tracing_subscriber::fmt().with_writer(stderr.clone());
-        log.with_ansi(false).init();
+    let args: Vec<String> = env::args().skip(1).collect();
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    if let [_, _, "run", ..] = args[..] {
+        let subscriber = tracing_subscriber::fmt().with_writer(stderr.clone());
+        subscriber.with_ansi(false).init();
     }
-    match execute(&words).await {
+    match execute(&args).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let _ = writeln!(stderr, "{}", net_quic::explain(&*error));
@@ -104,8 +104,8 @@ pub(crate) async fn main() -> ExitCode {
     }
 }
 
-async fn execute(words: &[&str]) -> AnyResult<()> {
-    let [dir, addresses, command @ ..] = words else {
+async fn execute(args: &[&str]) -> AnyResult<()> {
+    let [dir, addresses, command @ ..] = args else {
         return Err(USAGE.into());
     };
     let addresses = addresses.split(',').map(|address| {
@@ -115,34 +115,38 @@ async fn execute(words: &[&str]) -> AnyResult<()> {
     let addresses = addresses.collect::<Result<Vec<_>, _>>()?;
     let cluster = Cluster {
         dir: ClusterDir::open_or_create(dir.as_ref(), &addresses)?,
-        nodes: addresses.len(),
+        node_count: addresses.len(),
     };
     match *command {
         ["run", node] => {
             let node = cluster.coordinator(node)?;
             serve(&cluster, node, NoResource::default()).await
         }
-        ["run", node, database] => take_part(&cluster, participant(node)?, database).await,
-        ["pay", name, amount] => pay(&transactions(&cluster)?, name, money(amount)?).await,
+        ["run", node, database] => {
+            run_participant(&cluster, parse_participant(node)?, database).await
+        }
+        ["pay", name, amount] => pay(&transactions(&cluster)?, name, parse_amount(amount)?).await,
         ["settle", node, transaction, outcome] => {
-            let node = participant(node)?;
-            let (transaction, outcome) = (transaction_of(transaction)?, outcome_of(outcome)?);
+            let node = parse_participant(node)?;
+            let (transaction, outcome) = (parse_transaction(transaction)?, parse_outcome(outcome)?);
             let transactions = transactions(&cluster)?;
             Ok(transactions.settle(node, transaction, outcome).await?)
         }
-        ["in-doubt", node] => in_doubt(&transactions(&cluster)?, participant(node)?).await,
+        ["in-doubt", node] => {
+            print_in_doubt(&transactions(&cluster)?, parse_participant(node)?).await
+        }
         _ => Err(USAGE.into()),
     }
 }
 
-fn participant(text: &str) -> AnyResult<NodeId> {
+fn parse_participant(text: &str) -> AnyResult<NodeId> {
     match text.parse().map(NodeId) {
-        Ok(node @ (PAYER | IS_PAID)) => Ok(node),
+        Ok(node @ (PAYER | PAYEE)) => Ok(node),
         _ => Err(format!("`{text}` is not a participant: write 2 or 3").into()),
     }
 }
 
-fn money(text: &str) -> AnyResult<i64> {
+fn parse_amount(text: &str) -> AnyResult<i64> {
     match text.parse() {
         Ok(amount @ 1..) => Ok(amount),
         _ => Err(format!("`{text}` is not an amount: write a whole number above zero").into()),
@@ -150,7 +154,7 @@ fn money(text: &str) -> AnyResult<i64> {
 }
 
 /// Parses a transaction as `in-doubt` prints it.
-fn transaction_of(text: &str) -> AnyResult<Transaction> {
+fn parse_transaction(text: &str) -> AnyResult<Transaction> {
     let numbers: Vec<_> = text.split(':').map(str::parse::<u64>).collect();
     if let [Ok(coordinator), Ok(boot), Ok(sequence)] = numbers[..] {
         return Ok(Transaction {
@@ -162,7 +166,7 @@ fn transaction_of(text: &str) -> AnyResult<Transaction> {
     Err(format!("`{text}` is not a transaction ID such as 1:1:7").into())
 }
 
-fn outcome_of(text: &str) -> AnyResult<Outcome> {
+fn parse_outcome(text: &str) -> AnyResult<Outcome> {
     match text {
         "commit" => Ok(Outcome::Commit),
         "abort" => Ok(Outcome::Abort),
@@ -171,15 +175,20 @@ fn outcome_of(text: &str) -> AnyResult<Outcome> {
 }
 
 /// Runs a participant with a database until it fails.
-async fn take_part(cluster: &Cluster, node: NodeId, database: &str) -> AnyResult<()> {
-    let name = cluster.dir.identity(Role::Node(node))?.name().cluster;
+async fn run_participant(cluster: &Cluster, node: NodeId, database: &str) -> AnyResult<()> {
+    let cluster_id = cluster.dir.identity(Role::Node(node))?.name().cluster;
     if database.starts_with("mysql:") {
         #[cfg(feature = "mysql")]
-        return serve(cluster, node, banks::mysql(database, name, node).await?).await;
+        return serve(
+            cluster,
+            node,
+            banks::mysql(database, cluster_id, node).await?,
+        )
+        .await;
         #[cfg(not(feature = "mysql"))]
         return Err("this program was built without the feature `mysql` of twophase".into());
     }
-    serve(cluster, node, banks::postgres(database, name).await?).await
+    serve(cluster, node, banks::postgres(database, cluster_id).await?).await
 }
 
 async fn serve<R>(cluster: &Cluster, node: NodeId, resource: R) -> AnyResult<()>
@@ -220,7 +229,7 @@ fn transactions(cluster: &Cluster) -> AnyResult<Transactions> {
 
 async fn pay(transactions: &Transactions, name: &str, amount: i64) -> AnyResult<()> {
     let work = |amount| Account::work(name, amount);
-    let work = [(PAYER, work(-amount)), (IS_PAID, work(amount))];
+    let work = [(PAYER, work(-amount)), (PAYEE, work(amount))];
     let reason = match transactions.commit(work).await {
         Ok(transaction) => {
             println!("paid by {transaction}");
@@ -246,7 +255,7 @@ async fn pay(transactions: &Transactions, name: &str, amount: i64) -> AnyResult<
     .into())
 }
 
-async fn in_doubt(transactions: &Transactions, node: NodeId) -> AnyResult<()> {
+async fn print_in_doubt(transactions: &Transactions, node: NodeId) -> AnyResult<()> {
     for (transaction, waiting_for) in transactions.in_doubt(node).await? {
         if waiting_for.is_empty() {
             println!(

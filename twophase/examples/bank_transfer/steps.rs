@@ -30,39 +30,39 @@ impl Steps {
         let Ok(text) = env::var("KILL_AT") else {
             return Ok(Self::default());
         };
-        let (step, process) = text.split_once(':').ok_or("KILL_AT=STEP:PROCESS")?;
+        let (step, pid) = text.split_once(':').ok_or("KILL_AT=STEP:PROCESS")?;
         if !STEPS.split(' ').any(|name| name == step) {
             return Err(format!("unknown step `{step}`: use one of {STEPS}"));
         }
-        let process = process
+        let pid = pid
             .parse()
-            .map_err(|_| format!("`{process}` is not a process ID"))?;
+            .map_err(|_| format!("`{pid}` is not a process ID"))?;
         Ok(Self {
-            kill_at: Some((step.to_owned(), process)),
+            kill_at: Some((step.to_owned(), pid)),
             marker_file: env::var_os("KILL_ONCE").map(PathBuf::from),
         })
     }
 
     fn reached(&mut self, step: &str) {
-        let Some((_, process)) = self.kill_at.take_if(|(kill_step, _)| kill_step == step) else {
+        let Some((_, pid)) = self.kill_at.take_if(|(kill_step, _)| kill_step == step) else {
             return;
         };
         let marker_file = self.marker_file.as_ref();
         if marker_file.is_some_and(|file| File::create_new(file).is_err()) {
             return;
         }
-        kill(process).expect("there is a program to kill with");
+        kill(pid).expect("there is a program to kill with");
     }
 }
 
 /// Sends SIGKILL. When this returns, the other process has exited or is about to.
-fn kill(process: u32) -> io::Result<()> {
-    let process = match process {
+fn kill(pid: u32) -> io::Result<()> {
+    let pid = match pid {
         0 => std::process::id(),
         other => other,
     };
     Command::new("kill")
-        .args(["-9", &process.to_string()])
+        .args(["-9", &pid.to_string()])
         .status()?;
     Ok(())
 }
@@ -99,9 +99,9 @@ impl<R: Resource> Resource for KillAtStep<R> {
     }
 
     fn take(&mut self, requests: &mut Vec<Request>) {
-        let before = requests.len();
+        let count_before = requests.len();
         self.inner.take(requests);
-        for request in &requests[before..] {
+        for request in &requests[count_before..] {
             match request {
                 Request::Vote {
                     vote: Vote::Yes { .. },

@@ -31,9 +31,9 @@ fn rejection_reason(
     let options = config.options();
     let nodes: NodeSet = work.iter().map(|(node, _)| *node).collect();
     let is_member = |node| config.members().contains(node);
-    let oldest = coordinator.oldest_live();
-    let span = match oldest.boot == coordinator.newest_transaction.boot {
-        true => coordinator.newest_transaction.sequence + 1 - oldest.sequence,
+    let oldest_live = coordinator.oldest_live();
+    let transaction_window = match oldest_live.boot == coordinator.newest_transaction.boot {
+        true => coordinator.newest_transaction.sequence + 1 - oldest_live.sequence,
         false => coordinator.newest_transaction.sequence,
     };
     if !config.coordinates() {
@@ -42,7 +42,9 @@ fn rejection_reason(
         })
     } else if work.is_empty() || nodes.len() < work.len() || !nodes.iter().all(is_member) {
         Some(Reason::BadParticipants)
-    } else if coordinator.live.len() >= options.running_max || span >= options.span_max {
+    } else if coordinator.live.len() >= options.running_max
+        || transaction_window >= options.span_max
+    {
         Some(Reason::Busy)
     } else {
         None
@@ -66,9 +68,9 @@ impl TwoPhase {
         self.coordinator.newest_transaction = transaction;
         // The transaction ID is unique without a record: it contains the boot number, which was
         // durable before startup.
-        let justification = Early::Authority(Lsn::ZERO);
-        effects.emit_early(Event::Started { token, transaction }, justification);
-        let live = LiveTransaction {
+        let early_send_reason = Early::Authority(Lsn::ZERO);
+        effects.emit_early(Event::Started { token, transaction }, early_send_reason);
+        let live_transaction = LiveTransaction {
             presumption: self.config.options().presumption,
             phase: Phase::Greeting {
                 work: work.into_iter().collect(),
@@ -79,17 +81,17 @@ impl TwoPhase {
             oldest_record: OldestRecord::NONE,
             since: self.now,
         };
-        self.coordinator.live.insert(transaction, live);
+        self.coordinator.live.insert(transaction, live_transaction);
         self.arm_vote_timer(transaction, effects);
         self.start_prepare(transaction, effects);
     }
 
     fn arm_vote_timer(&self, transaction: Transaction, effects: &mut Effects<Self>) {
-        let bytes = self.bytes_in_transit(transaction);
-        let live = self.coordinator.live.get(&transaction);
-        let timeout = match live.map(|live| &live.phase) {
-            Some(Phase::Delegated { .. }) => self.config.one_phase_timeout(bytes, 0),
-            _ => self.config.prepare_timeout(bytes),
+        let work_bytes = self.bytes_in_transit(transaction);
+        let live_transaction = self.coordinator.live.get(&transaction);
+        let timeout = match live_transaction.map(|live_transaction| &live_transaction.phase) {
+            Some(Phase::Delegated { .. }) => self.config.one_phase_timeout(work_bytes, 0),
+            _ => self.config.prepare_timeout(work_bytes),
         };
         effects.set_timer(Timer::Votes(transaction), timeout);
     }
@@ -97,23 +99,31 @@ impl TwoPhase {
     /// The size of the largest work that may be in transit. Zero if large work was lost with a
     /// connection, because that participant is first sent a small `Greet`.
     fn bytes_in_transit(&self, transaction: Transaction) -> usize {
-        let Some(live) = self.coordinator.live.get(&transaction) else {
+        let Some(live_transaction) = self.coordinator.live.get(&transaction) else {
             return 0;
         };
-        let large_work = || live.phase.large_work(self.config.node());
+        let large_work = || live_transaction.phase.large_work(self.config.node());
         match large_work().all(|(node, _)| self.known_boots.contains_key(&node)) {
-            true => large_work().map(|(_, bytes)| bytes).max().unwrap_or(0),
+            true => large_work()
+                .map(|(_, work_bytes)| work_bytes)
+                .max()
+                .unwrap_or(0),
             false => 0,
         }
     }
 
     /// The transactions that wait for `node` to respond to large work.
     fn awaiting_large_work(&self, node: NodeId) -> BTreeSet<Transaction> {
-        let me = self.config.node();
-        let awaits_node =
-            |live: &LiveTransaction| live.phase.large_work(me).any(|(to, _)| to == node);
-        let live = self.coordinator.live.iter();
-        live.filter(|(_, live)| awaits_node(live))
+        let own_id = self.config.node();
+        let awaits_node = |live_transaction: &LiveTransaction| {
+            live_transaction
+                .phase
+                .large_work(own_id)
+                .any(|(to, _)| to == node)
+        };
+        let live_transactions = self.coordinator.live.iter();
+        live_transactions
+            .filter(|(_, live_transaction)| awaits_node(live_transaction))
             .map(|(transaction, _)| *transaction)
             .collect()
     }
@@ -139,11 +149,11 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) -> bool {
         let options = self.config.options();
-        let (resend, vote_rounds) = (options.resend, options.vote_rounds);
-        let Some(live) = self.coordinator.live.get_mut(&transaction) else {
+        let (resend_timeout, vote_rounds) = (options.resend, options.vote_rounds);
+        let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return false;
         };
-        let work = live.phase.large_work(self.config.node());
+        let work = live_transaction.phase.large_work(self.config.node());
         let recipients = work.map(|(node, _)| node);
         let disconnected_nodes: Vec<_> = recipients
             .filter(|node| !self.known_boots.contains_key(node))
@@ -151,10 +161,14 @@ impl TwoPhase {
         let Some(node) = disconnected_nodes.first().copied() else {
             return false;
         };
-        live.rounds = live.rounds.saturating_add(1);
-        let is_one_phase = matches!(live.phase, Phase::Delegated { .. });
-        let round = if is_one_phase { live.rounds } else { 0 };
-        if live.rounds >= vote_rounds && !is_one_phase {
+        live_transaction.rounds = live_transaction.rounds.saturating_add(1);
+        let is_one_phase = matches!(live_transaction.phase, Phase::Delegated { .. });
+        let round = if is_one_phase {
+            live_transaction.rounds
+        } else {
+            0
+        };
+        if live_transaction.rounds >= vote_rounds && !is_one_phase {
             let reason = AbortReason::Timeout { node };
             self.decide(transaction, Outcome::Abort, reason, effects);
             return true;
@@ -162,16 +176,16 @@ impl TwoPhase {
         for node in disconnected_nodes {
             effects.send_early(node, Message::Greet {}, Early::Authority(Lsn::ZERO));
         }
-        effects.set_timer(Timer::Votes(transaction), backoff(resend, round));
+        effects.set_timer(Timer::Votes(transaction), backoff(resend_timeout, round));
         true
     }
 
     /// Asks all participants to prepare, once the current incarnation of each is known.
     fn start_prepare(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
-        let Some(live) = self.coordinator.live.get_mut(&transaction) else {
+        let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        let Phase::Greeting { work } = &mut live.phase else {
+        let Phase::Greeting { work } = &mut live_transaction.phase else {
             return;
         };
         let boot_of = |node: &NodeId| self.known_boots.get(node).copied();
@@ -186,42 +200,43 @@ impl TwoPhase {
             .map(|node| (*node, boot_of(node).unwrap_or_default()))
             .collect();
         let work = core::mem::take(work);
-        let me = self.config.node();
-        let is_large = work
+        let own_id = self.config.node();
+        let has_large_work = work
             .iter()
-            .any(|(node, work)| *node != me && work.len() > LARGE_WORK_BYTES);
-        if is_large {
+            .any(|(node, work)| *node != own_id && work.len() > LARGE_WORK_BYTES);
+        if has_large_work {
             // The timer and the round count so far belong to the handshake, which has a shorter
             // timeout.
-            live.rounds = 0;
+            live_transaction.rounds = 0;
         }
         if self.config.options().one_phase
             && let [(to, boot)] = participants[..]
             && let Some(work) = work.get(&to).cloned()
         {
-            live.phase = Phase::Delegated { to, boot, work };
-            if is_large {
+            live_transaction.phase = Phase::Delegated { to, boot, work };
+            if has_large_work {
                 self.arm_vote_timer(transaction, effects);
             }
             return self.delegate(transaction, effects);
         }
-        live.phase = Phase::Collecting {
+        live_transaction.phase = Phase::Collecting {
             participants,
             missing: work,
             yes_voters: NodeSet::default(),
             working: NodeSet::default(),
         };
-        if live.presumption == Presumption::Commit {
-            let nodes = match &live.phase {
+        if live_transaction.presumption == Presumption::Commit {
+            let nodes = match &live_transaction.phase {
                 Phase::Collecting { missing, .. } => missing.keys().copied().collect(),
                 _ => vec![],
             };
-            live.oldest_record = OldestRecord::new(effects.persist(Record::Collecting {
-                transaction,
-                participants: nodes,
-            }));
+            live_transaction.oldest_record =
+                OldestRecord::new(effects.persist(Record::Collecting {
+                    transaction,
+                    participants: nodes,
+                }));
         }
-        if is_large {
+        if has_large_work {
             self.arm_vote_timer(transaction, effects);
         }
         self.send_prepares(transaction, None, effects);
@@ -235,15 +250,15 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) {
         let oldest_live = self.coordinator.oldest_live();
-        let Some(live) = self.coordinator.live.get(&transaction) else {
+        let Some(live_transaction) = self.coordinator.live.get(&transaction) else {
             return;
         };
-        let (me, presumption) = (self.config.node(), live.presumption);
+        let (own_id, presumption) = (self.config.node(), live_transaction.presumption);
         let Phase::Collecting {
             participants,
             missing,
             ..
-        } = &live.phase
+        } = &live_transaction.phase
         else {
             return;
         };
@@ -256,7 +271,7 @@ impl TwoPhase {
                 presumption,
                 oldest_live,
             };
-            if *node == me {
+            if *node == own_id {
                 self.local_messages.push_back(message);
             } else if presumption == Presumption::Commit {
                 // Wait until the `Collecting` record, which lists every participant, is durable.
@@ -278,17 +293,17 @@ impl TwoPhase {
             return;
         }
         let max_rounds = self.config.options().vote_rounds;
-        let bytes = self.bytes_in_transit(transaction);
-        let Some(live) = self.coordinator.live.get_mut(&transaction) else {
+        let work_bytes = self.bytes_in_transit(transaction);
+        let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        let elapsed_rounds = match live.phase {
+        let elapsed_rounds = match live_transaction.phase {
             Phase::Delegated { .. } => 1,
-            _ => self.config.vote_rounds_for_size(bytes),
+            _ => self.config.vote_rounds_for_size(work_bytes),
         };
         // Count only rounds in which a participant was silent. The participants decide how long
         // their work may take.
-        let (silent_node, all_working) = match &mut live.phase {
+        let (silent_node, all_working) = match &mut live_transaction.phase {
             Phase::Collecting {
                 missing, working, ..
             } => {
@@ -298,12 +313,12 @@ impl TwoPhase {
             }
             _ => (None, false),
         };
-        live.rounds = match all_working {
+        live_transaction.rounds = match all_working {
             true => 0,
-            false => live.rounds.saturating_add(elapsed_rounds),
+            false => live_transaction.rounds.saturating_add(elapsed_rounds),
         };
-        let has_timed_out = live.rounds >= max_rounds;
-        match &mut live.phase {
+        let has_timed_out = live_transaction.rounds >= max_rounds;
+        match &mut live_transaction.phase {
             Phase::Greeting { work } if has_timed_out => {
                 let is_boot_unknown = |node: &&NodeId| !self.known_boots.contains_key(node);
                 let node = work
@@ -341,7 +356,9 @@ impl TwoPhase {
             }
             // The coordinator cannot time out: the participant may already have committed.
             Phase::Delegated { .. } => {
-                let timeout = self.config.one_phase_timeout(bytes, live.rounds);
+                let timeout = self
+                    .config
+                    .one_phase_timeout(work_bytes, live_transaction.rounds);
                 effects.set_timer(Timer::Votes(transaction), timeout);
                 self.delegate(transaction, effects);
             }
@@ -371,12 +388,12 @@ impl TwoPhase {
         boot: Boot,
         effects: &mut Effects<Self>,
     ) {
-        let Some(live) = self.coordinator.live.get_mut(&transaction) else {
+        let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             // The transaction is forgotten. A prepared participant will inquire, quoting the
             // presumption from its `Prepare`.
             return;
         };
-        match &mut live.phase {
+        match &mut live_transaction.phase {
             Phase::Collecting {
                 participants,
                 missing,
@@ -393,7 +410,7 @@ impl TwoPhase {
                 }
                 // A participant that forgets its no vote may later vote yes and be told the
                 // presumption, commit. Keep it in `missing`, so that it must acknowledge the abort.
-                if live.presumption != Presumption::Commit || !may_be_forgotten(&vote) {
+                if live_transaction.presumption != Presumption::Commit || !may_be_forgotten(&vote) {
                     missing.remove(&from);
                 }
                 working.remove(&from);
@@ -419,10 +436,10 @@ impl TwoPhase {
     /// Notes that a participant responded to a repeated `Prepare` with `Undecided`: it is still
     /// working.
     pub(crate) fn on_working(&mut self, from: NodeId, transaction: Transaction) {
-        let live = self.coordinator.live.get_mut(&transaction);
+        let live_transaction = self.coordinator.live.get_mut(&transaction);
         if let Some(Phase::Collecting {
             missing, working, ..
-        }) = live.map(|live| &mut live.phase)
+        }) = live_transaction.map(|live_transaction| &mut live_transaction.phase)
             && missing.contains_key(&from)
         {
             working.insert(from);
@@ -432,7 +449,7 @@ impl TwoPhase {
     /// Records a peer's incarnation. If it is new, resumes the transactions that depend on it.
     pub(crate) fn on_hello(&mut self, from: NodeId, boot: Boot, effects: &mut Effects<Self>) {
         let lost_transactions = match self.known_boots.get(&from) {
-            Some(known) if boot <= *known => return,
+            Some(known_boot) if boot <= *known_boot => return,
             Some(_) => BTreeSet::new(),
             None => self.awaiting_large_work(from),
         };
@@ -441,12 +458,12 @@ impl TwoPhase {
             return;
         }
         *known_boot = boot;
-        let awaits_hello = |live: &LiveTransaction| matches!(&live.phase, Phase::Greeting { work } if work.contains_key(&from));
+        let awaits_hello = |live_transaction: &LiveTransaction| matches!(&live_transaction.phase, Phase::Greeting { work } if work.contains_key(&from));
         let waiting_transactions: Vec<_> = self
             .coordinator
             .live
             .iter()
-            .filter(|(_, live)| awaits_hello(live))
+            .filter(|(_, live_transaction)| awaits_hello(live_transaction))
             .map(|(transaction, _)| *transaction)
             .collect();
         for transaction in waiting_transactions {
@@ -472,14 +489,14 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) {
         let mut pending_prepares = Vec::new();
-        for (transaction, live) in self.coordinator.live.iter_mut() {
+        for (transaction, live_transaction) in self.coordinator.live.iter_mut() {
             // One-phase commits are excluded: the older incarnation's response may still be in
             // flight, and would be mistaken for that of the new one.
             if let Phase::Collecting {
                 participants,
                 missing,
                 ..
-            } = &mut live.phase
+            } = &mut live_transaction.phase
                 && missing.contains_key(&node)
                 && let Some((_, addressed_boot)) = participants
                     .iter_mut()
@@ -505,7 +522,7 @@ impl TwoPhase {
             .coordinator
             .live
             .get(&transaction)
-            .map(|live| &live.phase)
+            .map(|live_transaction| &live_transaction.phase)
         {
             Some(Phase::Greeting { .. }) => {
                 self.abort_before_prepare(transaction, AbortReason::Asked, effects);

@@ -25,7 +25,7 @@ impl TwoPhase {
             .coordinator
             .live
             .get(&transaction)
-            .map(|live| &live.phase)
+            .map(|live_transaction| &live_transaction.phase)
         {
             // Only a participant that voted yes inquires, so count the inquiry as that vote. Use
             // the incarnation that was asked: the participant may have restarted without announcing
@@ -62,8 +62,10 @@ impl TwoPhase {
         transaction: Transaction,
         effects: &mut Effects<Self>,
     ) {
-        let live = self.coordinator.live.get(&transaction);
-        if let Some(Phase::Collecting { .. }) = live.map(|live| &live.phase) {
+        let live_transaction = self.coordinator.live.get(&transaction);
+        if let Some(Phase::Collecting { .. }) =
+            live_transaction.map(|live_transaction| &live_transaction.phase)
+        {
             self.send_or_queue_local(from, Message::Undecided { transaction }, effects);
         }
     }
@@ -90,11 +92,11 @@ impl TwoPhase {
                 },
                 ..
             }) => Some((*outcome, reason.clone())),
-            Some(live) if live.inquiries.len() >= INQUIRIES_MAX => {
+            Some(live_transaction) if live_transaction.inquiries.len() >= INQUIRIES_MAX => {
                 let reason = Reason::Busy;
                 return effects.emit(Event::Rejected { token, reason });
             }
-            Some(live) => return live.inquiries.push(token),
+            Some(live_transaction) => return live_transaction.inquiries.push(token),
             None => self
                 .coordinator
                 .retained_outcomes

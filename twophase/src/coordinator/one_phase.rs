@@ -11,8 +11,10 @@ use consensus_core::{
 impl TwoPhase {
     pub(super) fn delegate(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
         let oldest_live = self.coordinator.oldest_live();
-        let live = self.coordinator.live.get(&transaction);
-        if let Some(Phase::Delegated { to, boot, work }) = live.map(|live| &live.phase) {
+        let live_transaction = self.coordinator.live.get(&transaction);
+        if let Some(Phase::Delegated { to, boot, work }) =
+            live_transaction.map(|live_transaction| &live_transaction.phase)
+        {
             let (to, boot, work) = (*to, *boot, work.clone());
             let message = Message::CommitOnePhase {
                 transaction,
@@ -37,8 +39,10 @@ impl TwoPhase {
         reason: Bytes,
         effects: &mut Effects<Self>,
     ) {
-        let live = self.coordinator.live.get(&transaction);
-        let Some(Phase::Delegated { to, .. }) = live.map(|live| &live.phase) else {
+        let live_transaction = self.coordinator.live.get(&transaction);
+        let Some(Phase::Delegated { to, .. }) =
+            live_transaction.map(|live_transaction| &live_transaction.phase)
+        else {
             return;
         };
         if *to != from {

@@ -30,14 +30,14 @@ impl TwoPhase {
         reason: AbortReason,
         effects: &mut Effects<Self>,
     ) {
-        let Some(live) = self.coordinator.live.get_mut(&transaction) else {
+        let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
         let Phase::Collecting {
             missing,
             yes_voters,
             ..
-        } = &mut live.phase
+        } = &mut live_transaction.phase
         else {
             return;
         };
@@ -47,14 +47,14 @@ impl TwoPhase {
         if outcome == Outcome::Abort {
             recipients.extend(missing.keys().copied());
         }
-        let needs_acks = live.presumption.acknowledges(outcome);
-        live.phase = Phase::Decided {
+        let needs_acks = live_transaction.presumption.acknowledges(outcome);
+        live_transaction.phase = Phase::Decided {
             outcome,
             reason: reason.clone(),
             unacknowledged: recipients.clone(),
         };
-        live.rounds = 0;
-        live.since = self.now;
+        live_transaction.rounds = 0;
+        live_transaction.since = self.now;
         effects.cancel_timer(Timer::Votes(transaction));
         self.write_decision(transaction, outcome, &recipients, effects);
         self.notify_client(transaction, outcome, &reason, effects);
@@ -62,8 +62,11 @@ impl TwoPhase {
         if recipients.is_empty() || !needs_acks {
             return self.forget_decided(transaction);
         }
-        let resend = self.config.options().resend;
-        effects.set_timer(Timer::Acknowledgements(transaction), backoff(resend, 0));
+        let resend_timeout = self.config.options().resend;
+        effects.set_timer(
+            Timer::Acknowledgements(transaction),
+            backoff(resend_timeout, 0),
+        );
     }
 
     /// Logs the decision. The presumption determines whether a record is needed and whether it is
@@ -75,32 +78,34 @@ impl TwoPhase {
         recipients: &NodeSet,
         effects: &mut Effects<Self>,
     ) {
-        let Some(live) = self.coordinator.live.get_mut(&transaction) else {
+        let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        let needs_acks = live.presumption.acknowledges(outcome);
+        let needs_acks = live_transaction.presumption.acknowledges(outcome);
         let record = Record::Decided {
             transaction,
             outcome,
-            presumption: live.presumption,
+            presumption: live_transaction.presumption,
             participants: match needs_acks {
                 true => recipients.iter().collect(),
                 false => vec![],
             },
         };
-        match (live.presumption, outcome) {
+        match (live_transaction.presumption, outcome) {
             (Presumption::Abort, Outcome::Abort) => {}
             // All participants were read-only, so none will inquire.
             (Presumption::Abort, Outcome::Commit) if recipients.is_empty() => {}
             // No need to force: recovery treats `Collecting` without a commit as an abort.
-            (Presumption::Commit, Outcome::Abort) => {
-                live.oldest_record.depend_on(effects.persist_lazily(record))
-            }
+            (Presumption::Commit, Outcome::Abort) => live_transaction
+                .oldest_record
+                .depend_on(effects.persist_lazily(record)),
             (Presumption::Commit, Outcome::Commit) if recipients.is_empty() => {
                 effects.persist_lazily(record);
             }
             (Presumption::Abort | Presumption::Commit, Outcome::Commit)
-            | (Presumption::Nothing, _) => live.oldest_record.depend_on(effects.persist(record)),
+            | (Presumption::Nothing, _) => live_transaction
+                .oldest_record
+                .depend_on(effects.persist(record)),
         }
     }
 
@@ -111,15 +116,15 @@ impl TwoPhase {
         reason: &AbortReason,
         effects: &mut Effects<Self>,
     ) {
-        let Some(live) = self.coordinator.live.get_mut(&transaction) else {
+        let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
         let skips_sync = planted!(self.config, WrongEarly);
-        for token in live
+        for token in live_transaction
             .token
             .take()
             .into_iter()
-            .chain(live.inquiries.drain(..))
+            .chain(live_transaction.inquiries.drain(..))
         {
             let event = Event::Ended {
                 token,
@@ -144,29 +149,29 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) {
         let oldest_live = Some(self.coordinator.oldest_live());
-        let Some(live) = self.coordinator.live.get(&transaction) else {
+        let Some(live_transaction) = self.coordinator.live.get(&transaction) else {
             return;
         };
         let Phase::Decided {
             outcome,
             unacknowledged,
             ..
-        } = &live.phase
+        } = &live_transaction.phase
         else {
             return;
         };
         let message = Message::Decision {
             transaction,
             outcome: *outcome,
-            presumption: live.presumption,
+            presumption: live_transaction.presumption,
             oldest_live,
         };
-        let nodes = match to {
+        let recipients = match to {
             Some(node) => NodeSet::from_iter([node]),
             None => unacknowledged.clone(),
         };
         let skips_sync = planted!(self.config, CommitBeforeDisk);
-        for node in nodes.iter() {
+        for node in recipients.iter() {
             if skips_sync && node != self.config.node() {
                 effects.send_early(node, message.clone(), Early::QuorumHolds);
             } else {
@@ -181,8 +186,10 @@ impl TwoPhase {
         transaction: Transaction,
         effects: &mut Effects<Self>,
     ) {
-        let live = self.coordinator.live.get_mut(&transaction);
-        let Some(Phase::Decided { unacknowledged, .. }) = live.map(|live| &mut live.phase) else {
+        let live_transaction = self.coordinator.live.get_mut(&transaction);
+        let Some(Phase::Decided { unacknowledged, .. }) =
+            live_transaction.map(|live_transaction| &mut live_transaction.phase)
+        else {
             return;
         };
         unacknowledged.remove(&from);
@@ -202,10 +209,11 @@ impl TwoPhase {
     /// before, and the next retransmission may be seconds away.
     fn resend_oldest_decision(&mut self, effects: &mut Effects<Self>) {
         let oldest = self.coordinator.live.first_key_value();
-        let awaits_acks =
-            |live: &LiveTransaction| live.rounds > 0 && matches!(live.phase, Phase::Decided { .. });
+        let awaits_acks = |live_transaction: &LiveTransaction| {
+            live_transaction.rounds > 0 && matches!(live_transaction.phase, Phase::Decided { .. })
+        };
         if let Some(transaction) = oldest
-            .filter(|(_, live)| awaits_acks(live))
+            .filter(|(_, live_transaction)| awaits_acks(live_transaction))
             .map(|(t, _)| *t)
         {
             self.send_decision(transaction, None, effects);
@@ -213,11 +221,11 @@ impl TwoPhase {
     }
 
     pub(crate) fn on_ack_timeout(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
-        let Some(live) = self.coordinator.live.get_mut(&transaction) else {
+        let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        live.rounds = live.rounds.saturating_add(1);
-        let timeout = backoff(self.config.options().resend, live.rounds);
+        live_transaction.rounds = live_transaction.rounds.saturating_add(1);
+        let timeout = backoff(self.config.options().resend, live_transaction.rounds);
         effects.set_timer(Timer::Acknowledgements(transaction), timeout);
         self.send_decision(transaction, None, effects);
     }
@@ -225,10 +233,10 @@ impl TwoPhase {
     /// Forgets a decided transaction. The presumption is the correct response to any participant
     /// that may still inquire.
     pub(crate) fn forget_decided(&mut self, transaction: Transaction) {
-        let live = self.coordinator.live.get(&transaction);
+        let live_transaction = self.coordinator.live.get(&transaction);
         if let Some(Phase::Decided {
             outcome, reason, ..
-        }) = live.map(|live| &live.phase)
+        }) = live_transaction.map(|live_transaction| &live_transaction.phase)
         {
             let (outcome, reason) = (*outcome, reason.clone());
             self.forget(transaction, outcome, reason);

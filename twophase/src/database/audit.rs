@@ -45,14 +45,14 @@ impl CommitsSnapshot {
     pub(super) fn compare(&self, history: &str) -> AuditFindings {
         let mut findings = AuditFindings::default();
         for transaction in &self.commits {
-            let server = self
+            let confirming_history = self
                 .on_other_servers
                 .get(transaction)
                 .unwrap_or(&self.history);
-            if server.is_empty() || server == history {
+            if confirming_history.is_empty() || confirming_history == history {
                 continue;
             }
-            match has_new_table(server, history) {
+            match has_new_table(confirming_history, history) {
                 true => findings.without_row.push(*transaction),
                 false => findings.to_verify.push(*transaction),
             }
@@ -73,22 +73,22 @@ impl Commits {
             history: self.history().into(),
             commits: commits.collect(),
             on_other_servers: on_other_servers
-                .map(|(t, server)| (*t, server.clone()))
+                .map(|(t, confirming_history)| (*t, confirming_history.clone()))
                 .collect(),
             has_lost_commits: !self.lost.is_empty(),
             has_forgotten: self.has_forgotten(),
         }
     }
 
-    /// Records that the server with `history` has all `snapshot` commits except the `missing`
-    /// ones. `present` holds the commits that it provably has, which may include previously missing
+    /// Records that the server with `history` has all `snapshot` commits except the `missing_commits`
+    /// ones. `present_commits` holds the commits that it provably has, which may include previously missing
     /// ones.
     pub(super) fn record_audit(
         &mut self,
         snapshot: &CommitsSnapshot,
         history: String,
-        missing: &[Transaction],
-        present: &BTreeSet<Transaction>,
+        missing_commits: &[Transaction],
+        present_commits: &BTreeSet<Transaction>,
     ) {
         // A checkpoint was restored during the survey, and its commits have not been audited.
         if self.history() != snapshot.history {
@@ -106,11 +106,12 @@ impl Commits {
         self.set_history(history);
         let previous_lost_count = self.lost.len();
         self.lost
-            .retain(|transaction, _| !present.contains(transaction));
-        self.needs_checkpoint |= self.lost.len() < previous_lost_count || !missing.is_empty();
-        let oldest = snapshot.commits.first();
-        for transaction in missing {
-            let is_oldest = snapshot.has_forgotten && Some(transaction) == oldest;
+            .retain(|transaction, _| !present_commits.contains(transaction));
+        self.needs_checkpoint |=
+            self.lost.len() < previous_lost_count || !missing_commits.is_empty();
+        let oldest_commit = snapshot.commits.first();
+        for transaction in missing_commits {
+            let is_oldest = snapshot.has_forgotten && Some(transaction) == oldest_commit;
             self.lost.insert(*transaction, is_oldest);
         }
     }
@@ -126,8 +127,8 @@ impl Commits {
             .iter()
             .filter(|t| !audited_commits.contains(t) && !self.lost.contains_key(t));
         for transaction in newer_commits.collect::<Vec<_>>() {
-            let server = self.on_other_servers.entry(transaction);
-            server.or_insert_with(|| snapshot.history.clone());
+            let confirming_history = self.on_other_servers.entry(transaction);
+            confirming_history.or_insert_with(|| snapshot.history.clone());
         }
     }
 }
@@ -138,7 +139,7 @@ mod tests {
     use consensus_core::{Boot, NodeId};
     use std::vec;
 
-    fn t(sequence: u64) -> Transaction {
+    fn transaction(sequence: u64) -> Transaction {
         Transaction {
             coordinator: NodeId(1),
             boot: Boot(1),
@@ -152,15 +153,15 @@ mod tests {
         let mut commits = Commits::default();
         commits.set_history("server 1 ".into());
         for (sequence, server) in [(1, "server 1 "), (2, "server 2 ")] {
-            commits.record_confirming_server(t(sequence), server.into());
-            commits.add(t(sequence));
+            commits.record_confirming_server(transaction(sequence), server.into());
+            commits.add(transaction(sequence));
         }
         for (history, without_row, to_verify) in [
-            ("server 1 ", vec![], vec![t(2)]),
-            ("server 2 ", vec![], vec![t(1)]),
-            ("server 3 ", vec![], vec![t(1), t(2)]),
-            ("server 1 table", vec![t(1)], vec![t(2)]),
-            ("server 2 table", vec![t(2)], vec![t(1)]),
+            ("server 1 ", vec![], vec![transaction(2)]),
+            ("server 2 ", vec![], vec![transaction(1)]),
+            ("server 3 ", vec![], vec![transaction(1), transaction(2)]),
+            ("server 1 table", vec![transaction(1)], vec![transaction(2)]),
+            ("server 2 table", vec![transaction(2)], vec![transaction(1)]),
         ] {
             let findings = commits.snapshot().compare(history);
             let expected = AuditFindings {
@@ -170,13 +171,21 @@ mod tests {
             assert_eq!(findings, expected, "{history}");
         }
         let snapshot = commits.snapshot();
-        let present = BTreeSet::new();
-        commits.record_audit(&snapshot, "server 2 ".into(), &[t(1)], &present);
+        let present_commits = BTreeSet::new();
+        commits.record_audit(
+            &snapshot,
+            "server 2 ".into(),
+            &[transaction(1)],
+            &present_commits,
+        );
         assert_eq!(
             commits.snapshot().compare("server 2 "),
             AuditFindings::default()
         );
-        assert_eq!(commits.snapshot().compare("server 3 ").to_verify, [t(2)]);
+        assert_eq!(
+            commits.snapshot().compare("server 3 ").to_verify,
+            [transaction(2)]
+        );
     }
 
     /// Otherwise a restart could go back to a server that was replaced.
@@ -200,20 +209,25 @@ mod tests {
     fn commit_during_a_survey_is_compared_by_the_next() {
         for (old_history, new_history, without_row, to_verify) in [
             // Confirmed on a connection that predates the table.
-            ("server 1 ", "server 1 table", vec![t(2)], vec![]),
-            ("server 1 table", "server 2 table", vec![], vec![t(2)]),
+            ("server 1 ", "server 1 table", vec![transaction(2)], vec![]),
+            (
+                "server 1 table",
+                "server 2 table",
+                vec![],
+                vec![transaction(2)],
+            ),
             ("server 1 table", "server 1 table", vec![], vec![]),
             // A participant's first audit.
             ("", "server 1 table", vec![], vec![]),
         ] {
             let mut commits = Commits::default();
             commits.set_history(old_history.into());
-            commits.add(t(1));
+            commits.add(transaction(1));
             let snapshot = commits.snapshot();
             if old_history.ends_with(' ') {
-                commits.record_confirming_server(t(2), old_history.into());
+                commits.record_confirming_server(transaction(2), old_history.into());
             }
-            commits.add(t(2));
+            commits.add(transaction(2));
             commits.record_audit(&snapshot, new_history.into(), &[], &BTreeSet::new());
             let expected = AuditFindings {
                 without_row,

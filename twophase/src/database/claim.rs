@@ -143,8 +143,8 @@ impl<D: Dialect> Database<D> {
         let name = self.names.prefix();
         if !self.dialect.claim(&mut session, &name).await? {
             self.claim.failed_claims.fetch_add(1, SeqCst);
-            let since = *state.taken_since.get_or_insert_with(Instant::now);
-            state.is_permanently_taken = since.elapsed() > presumed_alive_after(&self.limits);
+            let taken_since = *state.taken_since.get_or_insert_with(Instant::now);
+            state.is_permanently_taken = taken_since.elapsed() > presumed_alive_after(&self.limits);
             return Err(self.dialect.name_taken_error());
         }
         state.taken_since = None;

@@ -146,8 +146,12 @@ impl Commits {
 
     /// Records the history of a server that confirmed a commit without a marker row. Call it before
     /// [`add`](Self::add).
-    pub(super) fn record_confirming_server(&mut self, transaction: Transaction, server: String) {
-        self.on_other_servers.insert(transaction, server);
+    pub(super) fn record_confirming_server(
+        &mut self,
+        transaction: Transaction,
+        server_history: String,
+    ) {
+        self.on_other_servers.insert(transaction, server_history);
     }
 
     pub(super) fn add(&mut self, transaction: Transaction) {
@@ -168,8 +172,8 @@ impl Commits {
     /// Requests a checkpoint if commits have waited too long for one. Called periodically.
     pub(super) fn request_checkpoint_if_overdue(&mut self, now: Instant) {
         if self.is_unsaved {
-            let since = *self.unsaved_since.get_or_insert(now);
-            self.needs_checkpoint |= now.duration_since(since) >= CHECKPOINT_DELAY_MAX;
+            let unsaved_since = *self.unsaved_since.get_or_insert(now);
+            self.needs_checkpoint |= now.duration_since(unsaved_since) >= CHECKPOINT_DELAY_MAX;
         }
     }
 
@@ -429,7 +433,7 @@ mod tests {
     use super::*;
     use consensus_core::{Boot, ClusterId};
 
-    fn t(sequence: u64) -> Transaction {
+    fn transaction(sequence: u64) -> Transaction {
         Transaction {
             coordinator: NodeId(1),
             boot: Boot(1),
@@ -439,15 +443,15 @@ mod tests {
 
     fn commits_up_to(count: u64) -> Commits {
         let mut commits = Commits::default();
-        (1..=count).for_each(|sequence| commits.add(t(sequence)));
+        (1..=count).for_each(|sequence| commits.add(transaction(sequence)));
         commits
     }
 
-    /// Requests a checkpoint that is durable once the vote for `next` is.
-    fn save(commits: &mut Commits, next: u64) {
+    /// Requests a checkpoint that is durable once the vote for `next_sequence` is.
+    fn save(commits: &mut Commits, next_sequence: u64) {
         commits.save();
-        commits.record_yes_vote(t(next));
-        commits.record_outcome(t(next), Outcome::Commit);
+        commits.record_yes_vote(transaction(next_sequence));
+        commits.record_outcome(transaction(next_sequence), Outcome::Commit);
     }
 
     #[test]
@@ -458,14 +462,14 @@ mod tests {
         commits.save();
         assert!(!commits.forget_oldest_batch());
         // This vote preceded the checkpoint, so it proves nothing about it.
-        commits.record_outcome(t(1), Outcome::Commit);
+        commits.record_outcome(transaction(1), Outcome::Commit);
         assert!(!commits.forget_oldest_batch());
-        commits.record_yes_vote(t(count + 1));
-        commits.record_outcome(t(count + 1), Outcome::Commit);
+        commits.record_yes_vote(transaction(count + 1));
+        commits.record_outcome(transaction(count + 1), Outcome::Commit);
         assert!(commits.forget_oldest_batch());
-        assert!(commits.may_have_forgotten(t(FORGET_BATCH_SIZE as u64)));
-        assert!(!commits.may_have_forgotten(t(FORGET_BATCH_SIZE as u64 + 1)));
-        assert!(commits.contains(t(count)) && !commits.contains(t(1)));
+        assert!(commits.may_have_forgotten(transaction(FORGET_BATCH_SIZE as u64)));
+        assert!(!commits.may_have_forgotten(transaction(FORGET_BATCH_SIZE as u64 + 1)));
+        assert!(commits.contains(transaction(count)) && !commits.contains(transaction(1)));
     }
 
     /// At 20 commits per day, a checkpoint every 1,000 commits takes seven weeks. By then a server
@@ -491,15 +495,18 @@ mod tests {
         commits.set_history("old".into());
         save(&mut commits, 4);
         commits.save();
-        commits.remove_undone(t(2));
-        commits.remove_undone(t(9));
+        commits.remove_undone(transaction(2));
+        commits.remove_undone(transaction(9));
         assert_eq!(commits.checkpointed_count, 2);
         assert_eq!(
             commits.pending_checkpoint.as_ref().map(|r| r.covered_count),
             Some(2)
         );
-        assert_eq!(commits.snapshot().compare("new").to_verify, [t(1), t(3)]);
-        assert!(!commits.contains(t(2)));
+        assert_eq!(
+            commits.snapshot().compare("new").to_verify,
+            [transaction(1), transaction(3)]
+        );
+        assert!(!commits.contains(transaction(2)));
     }
 
     #[test]
@@ -509,38 +516,38 @@ mod tests {
             Saved::OfNode { node, saved }.encode(&mut bytes);
             Bytes::from(bytes)
         };
-        let valid = Bytes::from(commits_up_to(2).save());
-        let truncated = valid.slice(..valid.len() - 1);
+        let valid_state = Bytes::from(commits_up_to(2).save());
+        let truncated_state = valid_state.slice(..valid_state.len() - 1);
         for state in [
-            truncated.clone(),
-            with_node(truncated),
-            with_node(with_node(valid)),
+            truncated_state.clone(),
+            with_node(truncated_state),
+            with_node(with_node(valid_state)),
         ] {
             let mut commits = Commits::default();
             assert!(commits.restore(state).is_err());
-            assert!(commits.node().is_none() && !commits.contains(t(1)));
+            assert!(commits.node().is_none() && !commits.contains(transaction(1)));
         }
     }
 
     /// A participant that is started without its node ID uses different names.
     #[test]
     fn the_node_of_the_commits_is_not_forgotten() {
-        let mut first = Commits::for_node(Some(NodeId(2)));
-        first.add(t(1));
-        let mut state = first.save();
+        let mut original_commits = Commits::for_node(Some(NodeId(2)));
+        original_commits.add(transaction(1));
+        let mut state = original_commits.save();
         for _ in 0..2 {
-            let mut restored = Commits::default();
-            restored.restore(state.into()).expect("it is valid");
-            assert_eq!(restored.node(), Some(NodeId(2)));
-            assert!(restored.contains(t(1)));
-            state = restored.save();
+            let mut restored_commits = Commits::default();
+            restored_commits.restore(state.into()).expect("it is valid");
+            assert_eq!(restored_commits.node(), Some(NodeId(2)));
+            assert!(restored_commits.contains(transaction(1)));
+            state = restored_commits.save();
         }
         let mut commits_without_node = commits_up_to(1);
-        let mut restored = Commits::for_node(Some(NodeId(2)));
-        restored
+        let mut restored_commits = Commits::for_node(Some(NodeId(2)));
+        restored_commits
             .restore(commits_without_node.save().into())
             .expect("it is valid");
-        assert_eq!(restored.node(), Some(NodeId(2)));
+        assert_eq!(restored_commits.node(), Some(NodeId(2)));
     }
 
     /// The transaction stays listed for an operator while thousands commit, and across a restart.
@@ -549,21 +556,27 @@ mod tests {
         let mut commits = commits_up_to(2);
         commits.set_history("old".into());
         let snapshot = commits.snapshot();
-        assert_eq!(snapshot.compare("new").to_verify, [t(1), t(2)]);
-        commits.record_audit(&snapshot, "new".into(), &[t(1)], &BTreeSet::new());
+        assert_eq!(
+            snapshot.compare("new").to_verify,
+            [transaction(1), transaction(2)]
+        );
+        commits.record_audit(&snapshot, "new".into(), &[transaction(1)], &BTreeSet::new());
         let count = (REMEMBERED_MIN + FORGET_BATCH_SIZE) as u64;
-        (3..=count).for_each(|sequence| commits.add(t(sequence)));
+        (3..=count).for_each(|sequence| commits.add(transaction(sequence)));
         save(&mut commits, count + 1);
         assert!(commits.forget_oldest_batch());
-        assert!(!commits.is_recent(t(1)) && commits.contains(t(1)));
-        let mut restored = Commits::default();
-        restored
+        assert!(!commits.is_recent(transaction(1)) && commits.contains(transaction(1)));
+        let mut restored_commits = Commits::default();
+        restored_commits
             .restore(commits.save().into())
             .expect("it is valid");
-        for mut commits in [commits, restored] {
-            assert_eq!(commits.lost_commits(), [(t(1), Discrepancy::Lost)]);
+        for mut commits in [commits, restored_commits] {
+            assert_eq!(
+                commits.lost_commits(),
+                [(transaction(1), Discrepancy::Lost)]
+            );
             assert_eq!(commits.snapshot().compare("new").to_verify, []);
-            commits.mark_confirmed(t(1));
+            commits.mark_confirmed(transaction(1));
             assert_eq!(commits.lost_commits(), []);
         }
     }
@@ -575,7 +588,7 @@ mod tests {
         let mut commits = commits_up_to(count);
         let names = Names::new(ClusterId(7), "node2".into());
         let may_delete_marker =
-            |commits: &Commits| commits.may_delete_marker(&names, &names.name(t(1)));
+            |commits: &Commits| commits.may_delete_marker(&names, &names.name(transaction(1)));
         save(&mut commits, count + 1);
         assert!(commits.forget_oldest_batch());
         assert!(!may_delete_marker(&commits), "it is in the only checkpoint");
@@ -590,39 +603,51 @@ mod tests {
     fn a_row_stays_as_long_as_its_commit_is_not_confirmed() {
         let count = (REMEMBERED_MIN + FORGET_BATCH_SIZE) as u64;
         let mut commits = Commits::default();
-        commits.record_yes_vote(t(1));
-        (2..=count + 1).for_each(|sequence| commits.add(t(sequence)));
+        commits.record_yes_vote(transaction(1));
+        (2..=count + 1).for_each(|sequence| commits.add(transaction(sequence)));
         save(&mut commits, count + 2);
         assert!(commits.forget_oldest_batch());
         save(&mut commits, count + 3);
         let names = |participant: &str| Names::new(ClusterId(7), participant.into());
         let (own_names, other_names) = (names("node2"), names("node3"));
         let may_delete_marker = |commits: &Commits, sequence| {
-            commits.may_delete_marker(&own_names, &own_names.name(t(sequence)))
+            commits.may_delete_marker(&own_names, &own_names.name(transaction(sequence)))
         };
         assert!(may_delete_marker(&commits, 2) && !may_delete_marker(&commits, 1));
-        assert!(!commits.may_delete_marker(&own_names, &other_names.name(t(2))));
+        assert!(!commits.may_delete_marker(&own_names, &other_names.name(transaction(2))));
         assert!(!commits.may_delete_marker(&own_names, &own_names.prefix()));
-        commits.mark_confirmed(t(1));
+        commits.mark_confirmed(transaction(1));
         assert!(may_delete_marker(&commits, 1));
     }
 
     #[test]
     fn saved_commits_are_restored_before_newer_ones() {
-        let mut first = commits_up_to(3);
-        first.set_history("here".into());
-        let state = first.save();
-        let mut second = Commits::default();
-        second.add(t(3));
-        second.add(t(4));
-        let snapshot = second.snapshot();
-        second.restore(state.into()).expect("it is valid");
-        assert_eq!(second.iter().collect::<Vec<_>>(), [t(1), t(2), t(3), t(4)]);
+        let mut saved_commits = commits_up_to(3);
+        saved_commits.set_history("here".into());
+        let state = saved_commits.save();
+        let mut restarted_commits = Commits::default();
+        restarted_commits.add(transaction(3));
+        restarted_commits.add(transaction(4));
+        let snapshot = restarted_commits.snapshot();
+        restarted_commits
+            .restore(state.into())
+            .expect("it is valid");
+        assert_eq!(
+            restarted_commits.iter().collect::<Vec<_>>(),
+            [
+                transaction(1),
+                transaction(2),
+                transaction(3),
+                transaction(4)
+            ]
+        );
         // A survey that was running in the meantime did not check the restored commits.
-        second.record_audit(&snapshot, "there".into(), &[], &BTreeSet::new());
-        assert_eq!(second.history(), "here");
+        restarted_commits.record_audit(&snapshot, "there".into(), &[], &BTreeSet::new());
+        assert_eq!(restarted_commits.history(), "here");
         // The first release saved nothing.
-        second.restore(Bytes::new()).expect("it is valid");
-        assert!(second.contains(t(1)));
+        restarted_commits
+            .restore(Bytes::new())
+            .expect("it is valid");
+        assert!(restarted_commits.contains(transaction(1)));
     }
 }

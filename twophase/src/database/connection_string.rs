@@ -61,7 +61,7 @@ pub(crate) fn extract_url_parameters(
         let decoded = percent_decode_str(text).decode_utf8();
         decoded.map_err(|_| invalid_string_error("a parameter is not UTF-8"))
     };
-    let mut retained = Vec::new();
+    let mut retained_parameters = Vec::new();
     for parameter in url[query_start + 1..]
         .split('&')
         .filter(|text| !text.is_empty())
@@ -71,12 +71,12 @@ pub(crate) fn extract_url_parameters(
             pair.ok_or_else(|| invalid_string_error("expected NAME=VALUE after `?` and `&`"))?;
         if !consume_parameter(&decode(key)?, decode(value)?.into()) {
             // `tokio_postgres` would take an `@` here for the end of the credentials.
-            retained.push(parameter.replace('@', "%40"));
+            retained_parameters.push(parameter.replace('@', "%40"));
         }
     }
-    Ok(match retained.is_empty() {
+    Ok(match retained_parameters.is_empty() {
         true => url[..query_start].into(),
-        false => format!("{}?{}", &url[..query_start], retained.join("&")),
+        false => format!("{}?{}", &url[..query_start], retained_parameters.join("&")),
     })
 }
 

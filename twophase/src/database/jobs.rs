@@ -64,12 +64,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl<D: Dialect> Database<D> {
     pub(super) fn new(dialect: D, names: Names, limits: Limits) -> Self {
         let dialect = Arc::new(dialect);
-        let pool = || Pool::new(Arc::clone(&dialect), limits.connections);
+        let new_pool = || Pool::new(Arc::clone(&dialect), limits.connections);
         let commits = Commits::for_node(dialect.node());
         Self {
             claim: Claim::default(),
-            work_pool: pool(),
-            decision_pool: pool(),
+            work_pool: new_pool(),
+            decision_pool: new_pool(),
             names,
             limits,
             dialect,
@@ -131,10 +131,10 @@ impl<D: Dialect> Database<D> {
 
     /// Replaces the lost commits in the unsettled list with the current ones.
     pub(super) fn refresh_lost_commits(&self) {
-        let lost = self.commits().lost_commits();
+        let lost_commits = self.commits().lost_commits();
         let mut unsettled = self.unsettled();
         unsettled.retain(|_, discrepancy| !discrepancy.is_lost());
-        for (transaction, discrepancy) in lost {
+        for (transaction, discrepancy) in lost_commits {
             unsettled.entry(transaction).or_insert(discrepancy);
         }
     }
@@ -196,7 +196,7 @@ impl<D: Dialect> Database<D> {
     pub(super) async fn prepare(
         &self,
         transaction: Transaction,
-        bytes: Bytes,
+        work_bytes: Bytes,
         work: &dyn Work<D>,
         cancel_signal: &Notify,
         stale_name: Option<String>,
@@ -207,7 +207,7 @@ impl<D: Dialect> Database<D> {
         };
         let work_timeout = self.limits.work_timeout;
         let vote = tokio::select! {
-            vote = self.try_prepare(transaction, bytes, work, &mut leftovers) => vote,
+            vote = self.try_prepare(transaction, work_bytes, work, &mut leftovers) => vote,
             () = tokio::time::sleep(work_timeout) => {
                 no_vote(format!("the work did not end within {work_timeout:?}, {}", Limits::WORK_TIMEOUT_HINT).as_str())
             }
@@ -220,7 +220,7 @@ impl<D: Dialect> Database<D> {
     async fn try_prepare(
         &self,
         transaction: Transaction,
-        bytes: Bytes,
+        work_bytes: Bytes,
         work: &dyn Work<D>,
         leftovers: &mut Leftovers<D::Backend>,
     ) -> Vote {
@@ -234,8 +234,9 @@ impl<D: Dialect> Database<D> {
         // then complete, instead of all starting and timing out.
         let begin_timeout = self.limits.work_timeout / 2;
         let requested_at = Instant::now();
-        let mut pooled = match tokio::time::timeout(begin_timeout, self.begin(&name)).await {
-            Ok(Ok(pooled)) => pooled,
+        let mut pooled_session = match tokio::time::timeout(begin_timeout, self.begin(&name)).await
+        {
+            Ok(Ok(pooled_session)) => pooled_session,
             Ok(Err(reason)) => return no_vote(reason),
             Err(_) => {
                 self.close_idle(requested_at);
@@ -246,18 +247,18 @@ impl<D: Dialect> Database<D> {
                 .as_str());
             }
         };
-        leftovers.backend = Some(self.dialect.backend(&pooled.session));
-        if let Err(Refusal(reason)) = work.perform(&mut pooled.session, bytes).await {
+        leftovers.backend = Some(self.dialect.backend(&pooled_session.session));
+        if let Err(Refusal(reason)) = work.perform(&mut pooled_session.session, work_bytes).await {
             // If the rollback fails, the connection is closed, which also rolls back.
-            let rollback = self.dialect.roll_back(&mut pooled.session, &name);
+            let rollback = self.dialect.roll_back(&mut pooled_session.session, &name);
             if rollback.await.is_ok() {
-                pooled.release_with_reset().await;
+                pooled_session.release_with_reset().await;
             }
             *leftovers = Leftovers::EMPTY;
             return Vote::No { reason };
         }
         leftovers.name = Some(name.clone());
-        let (vote, needs_no_rollback) = self.prepare_and_vote(&name, pooled).await;
+        let (vote, needs_no_rollback) = self.prepare_and_vote(&name, pooled_session).await;
         leftovers.backend = None;
         if needs_no_rollback {
             leftovers.name = None;
@@ -268,29 +269,39 @@ impl<D: Dialect> Database<D> {
     /// Begins a transaction that is tagged with its unique name.
     async fn begin(&self, name: &str) -> Result<PooledSession<'_, D>, D::Error> {
         self.claim_connection().await?.put_back();
-        let mut pooled = self.work_pool.checkout().await?;
-        match self.dialect.begin(&mut pooled.session, name).await {
+        let mut pooled_session = self.work_pool.checkout().await?;
+        match self.dialect.begin(&mut pooled_session.session, name).await {
             Ok(()) => {}
             // The server restarted while the connection was idle.
-            Err(_) if self.dialect.is_closed(&pooled.session) => {
-                drop(pooled);
-                pooled = self.work_pool.checkout().await?;
-                self.dialect.begin(&mut pooled.session, name).await?;
+            Err(_) if self.dialect.is_closed(&pooled_session.session) => {
+                drop(pooled_session);
+                pooled_session = self.work_pool.checkout().await?;
+                self.dialect
+                    .begin(&mut pooled_session.session, name)
+                    .await?;
             }
             Err(error) => return Err(error),
         }
-        Ok(pooled)
+        Ok(pooled_session)
     }
 
     /// Prepares the transaction if possible. Returns the vote, and false if the transaction may be
     /// prepared although the vote is no.
-    async fn prepare_and_vote(&self, name: &str, mut pooled: PooledSession<'_, D>) -> (Vote, bool) {
-        let backend = self.dialect.backend(&pooled.session);
-        let preparation = match self.dialect.prepare(&mut pooled.session, name).await {
+    async fn prepare_and_vote(
+        &self,
+        name: &str,
+        mut pooled_session: PooledSession<'_, D>,
+    ) -> (Vote, bool) {
+        let backend = self.dialect.backend(&pooled_session.session);
+        let preparation = match self
+            .dialect
+            .prepare(&mut pooled_session.session, name)
+            .await
+        {
             Ok(preparation) => preparation,
             Err(error) if self.dialect.is_server_response(&error) => return (no_vote(error), true),
             Err(error) => {
-                drop(pooled);
+                drop(pooled_session);
                 return match self.was_prepared(name, &backend).await {
                     Ok(true) => {
                         let redo = Bytes::from_static(HAS_ROW);
@@ -301,7 +312,7 @@ impl<D: Dialect> Database<D> {
                 };
             }
         };
-        pooled.release_with_reset().await;
+        pooled_session.release_with_reset().await;
         match preparation {
             Preparation::Prepared { redo } => (Vote::Yes { redo }, true),
             Preparation::ReadOnly => (Vote::ReadOnly, true),
@@ -344,12 +355,12 @@ impl<D: Dialect> Database<D> {
 
     /// Terminates the backend, and returns whether it is gone.
     async fn terminate_backend(&self, backend: &D::Backend) -> Result<bool, D::Error> {
-        let mut pooled = self.decision_pool.checkout().await?;
+        let mut pooled_session = self.decision_pool.checkout().await?;
         let is_gone = self
             .dialect
-            .terminate_backend(&mut pooled.session, backend)
+            .terminate_backend(&mut pooled_session.session, backend)
             .await?;
-        pooled.release_with_reset().await;
+        pooled_session.release_with_reset().await;
         Ok(is_gone)
     }
 
@@ -391,10 +402,10 @@ impl<D: Dialect> Database<D> {
         backend: &D::Backend,
     ) -> Result<Option<Result<bool, String>>, D::Error> {
         // Use one session throughout, because another one may lead to a different server.
-        let mut pooled = self.decision_pool.checkout().await?;
-        let session = &mut pooled.session;
+        let mut pooled_session = self.decision_pool.checkout().await?;
+        let session = &mut pooled_session.session;
         if !self.dialect.terminate_backend(session, backend).await? {
-            pooled.release_with_reset().await;
+            pooled_session.release_with_reset().await;
             return Ok(None);
         }
         let prepared_names = self.dialect.list_prepared(session).await?;
@@ -412,7 +423,7 @@ impl<D: Dialect> Database<D> {
                 .await?
                 .map_or(Ok(true), Err),
         };
-        pooled.release_with_reset().await;
+        pooled_session.release_with_reset().await;
         Ok(Some(result))
     }
 }

@@ -93,8 +93,8 @@ impl Names {
     /// The transaction whose commit a marker row with this name proves. Also accepts the names of a
     /// database's only participant, which this one may have been before it ran under its node ID.
     pub(crate) fn transaction_proven_by(&self, name: &str) -> Option<Transaction> {
-        let proven = self.parse_transaction(name);
-        proven.or_else(|| parse_name(&self.parse_sole_participant_prefix(name)?, name))
+        let own_transaction = self.parse_transaction(name);
+        own_transaction.or_else(|| parse_name(&self.parse_sole_participant_prefix(name)?, name))
     }
 
     /// Whether only this participant can have assigned `name`, given that
@@ -152,7 +152,7 @@ mod tests {
                 && Names::for_sole_participant(own_names.cluster, "5").is_own(&legacy_name)
         );
         let prefix = own_names.prefix();
-        for foreign in [
+        for foreign_name in [
             names(8, "node65535").name(transaction),
             names(u128::MAX, "node1").name(transaction),
             format!("{prefix}1:1"),
@@ -162,7 +162,11 @@ mod tests {
             prefix,
             "somebody else's".into(),
         ] {
-            assert_eq!(own_names.parse_transaction(&foreign), None, "{foreign}");
+            assert_eq!(
+                own_names.parse_transaction(&foreign_name),
+                None,
+                "{foreign_name}"
+            );
         }
     }
 

@@ -63,25 +63,30 @@ impl<D: Dialect> Database<D> {
         applied_on_server: &mut Option<String>,
         proof: &mut Bytes,
     ) -> Result<AttemptResult, D::Error> {
-        let mut pooled = self.decision_pool.checkout().await?;
+        let mut pooled_session = self.decision_pool.checkout().await?;
         let (name, outcome) = (&decision.name, decision.outcome);
         if outcome == Outcome::Commit && decision.redo.is_empty() {
             // Obtain a proof first: the response may be lost, and there may be no marker row.
-            let new_proof = self.dialect.fetch_proof(&mut pooled.session, name).await?;
+            let new_proof = self
+                .dialect
+                .fetch_proof(&mut pooled_session.session, name)
+                .await?;
             if !new_proof.is_empty() {
                 *proof = new_proof;
             }
         }
-        let response = self.dialect.finish(&mut pooled.session, name, outcome);
+        let response = self
+            .dialect
+            .finish(&mut pooled_session.session, name, outcome);
         let response = response.await?;
         let is_unconfirmed = matches!(response, FinishResponse::Unconfirmed(_));
-        let server = Some(self.dialect.server_identity(&pooled.session));
+        let server = Some(self.dialect.server_identity(&pooled_session.session));
         let result = match response {
             FinishResponse::NotFound if *applied_on_server == server => {
-                self.confirm_durable(&mut pooled.session).await?
+                self.confirm_durable(&mut pooled_session.session).await?
             }
             FinishResponse::NotFound => {
-                self.verify_outcome(&mut pooled.session, decision, proof)
+                self.verify_outcome(&mut pooled_session.session, decision, proof)
                     .await?
             }
             FinishResponse::RetryLater(reason) => AttemptResult::RetryLater(reason),
@@ -105,7 +110,7 @@ impl<D: Dialect> Database<D> {
         if is_committed {
             // Remember the commit before the next query. While that query waits for a failed
             // server, a survey may reach another server, and it audits only remembered commits.
-            self.record_confirming_server(&pooled.session, decision.transaction);
+            self.record_confirming_server(&pooled_session.session, decision.transaction);
             self.commits().add(decision.transaction);
         }
         if (is_committed || is_unconfirmed) && !has_row {
@@ -113,11 +118,11 @@ impl<D: Dialect> Database<D> {
             // missing.
             let names = core::slice::from_ref(name);
             self.dialect
-                .insert_markers(&mut pooled.session, names)
+                .insert_markers(&mut pooled_session.session, names)
                 .await?;
         }
         // Skip the reset, which is another query: the result must be reported now (see above).
-        pooled.release_clean();
+        pooled_session.release_clean();
         Ok(result)
     }
 
@@ -252,8 +257,8 @@ impl<D: Dialect> Database<D> {
     async fn try_update_markers(&self, decision: &Decision) -> Result<(), D::Error> {
         let transaction = decision.transaction;
         let discrepancy = self.unsettled().get(&transaction).copied();
-        let mut pooled = self.decision_pool.checkout().await?;
-        let (session, name) = (&mut pooled.session, &decision.name);
+        let mut pooled_session = self.decision_pool.checkout().await?;
+        let (session, name) = (&mut pooled_session.session, &decision.name);
         let is_committed = matches!(
             discrepancy,
             Some(Discrepancy::Committed | Discrepancy::Unknown)
@@ -263,7 +268,7 @@ impl<D: Dialect> Database<D> {
                 // Write the marker row, so that the commit is not reported missing again.
                 let names = core::slice::from_ref(name);
                 self.dialect.insert_markers(session, names).await?;
-                self.record_confirming_server(&pooled.session, transaction);
+                self.record_confirming_server(&pooled_session.session, transaction);
             }
             Outcome::Abort if is_committed => {
                 // Delete the marker row, which proves a commit whose work has since been undone.
@@ -280,7 +285,7 @@ impl<D: Dialect> Database<D> {
             // The work is absent, and a marker row would claim the opposite.
             Outcome::Abort => {}
         }
-        pooled.release_clean();
+        pooled_session.release_clean();
         Ok(())
     }
 }

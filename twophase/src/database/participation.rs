@@ -181,13 +181,13 @@ impl<D: Dialect> Resource for Participation<D> {
             }
             result
         };
-        let reversed = match result {
-            Ok(reversed) => reversed,
+        let reversed_transactions = match result {
+            Ok(reversed_transactions) => reversed_transactions,
             Err(error) => return self.fail_restore(&error),
         };
         // List the lost commits now, because the database may not respond for a long time.
         self.database.refresh_lost_commits();
-        for (transaction, is_unknown) in reversed {
+        for (transaction, is_unknown) in reversed_transactions {
             let _ = self
                 .input_tx
                 .send(SchedulerInput::Reversed(transaction, is_unknown));

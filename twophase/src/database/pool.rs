@@ -43,7 +43,8 @@ impl<D: Dialect> Pool<D> {
     /// got no response. Their server may have lost power, and each would take a full timeout to
     /// fail.
     pub(super) fn close_idle(&self, requested_at: Instant) {
-        self.lock_idle().retain(|(since, _)| *since > requested_at);
+        self.lock_idle()
+            .retain(|(idle_since, _)| *idle_since > requested_at);
     }
 
     /// Waits for a free slot in the pool, but not for the server to become available.

@@ -25,7 +25,7 @@ macro_rules! public_api {
                 /// # Errors
                 /// Fails if the database cannot be queried.
                 pub async fn prepared(&self) -> Result<Vec<Prepared>, $error> {
-                    self.0.list().await
+                    self.0.list_own_prepared().await
                 }
 
                 /// Why a decided outcome cannot currently be applied. The participant retries until
@@ -51,7 +51,9 @@ macro_rules! public_api {
                     let unsettled = self.0.unsettled();
                     let unsettled = unsettled.iter();
                     unsettled
-                        .map(|(transaction, why)| Unsettled::new(*transaction, *why))
+                        .map(|(transaction, discrepancy)| {
+                            Unsettled::new(*transaction, *discrepancy)
+                        })
                         .collect()
                 }
 

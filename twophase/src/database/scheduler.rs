@@ -71,10 +71,10 @@ pub(super) struct Scheduler<D: Dialect> {
     jobs: JoinSet<JobResult<D::Backend>>,
     active_jobs: BTreeMap<Transaction, ActiveJob>,
     /// The transactions that are prepared in the database, with their names.
-    prepared: BTreeMap<Transaction, String>,
+    prepared_names: BTreeMap<Transaction, String>,
     /// Unfinished transactions for which this participant has voted yes.
-    voted: BTreeSet<Transaction>,
-    /// The subset of `voted` that was recovered from the log without a proof in `redo`. The first
+    yes_votes: BTreeSet<Transaction>,
+    /// The subset of `yes_votes` that was recovered from the log without a proof in `redo`. The first
     /// release logged these, and may have committed them since; they may also be read-only.
     legacy_votes: BTreeSet<Transaction>,
     /// Transactions that were committed in the database at the first survey. Among the transactions
@@ -114,8 +114,8 @@ impl<D: Dialect> Scheduler<D> {
             outbox,
             jobs: JoinSet::new(),
             active_jobs: BTreeMap::new(),
-            prepared: BTreeMap::new(),
-            voted: BTreeSet::new(),
+            prepared_names: BTreeMap::new(),
+            yes_votes: BTreeSet::new(),
             legacy_votes: BTreeSet::new(),
             committed_at_startup: BTreeSet::new(),
             own_commits: Vec::new(),
@@ -187,7 +187,7 @@ impl<D: Dialect> Scheduler<D> {
                 self.on_decision(transaction, outcome, redo)
             }
             SchedulerInput::Recovered(transaction, redo) => {
-                self.voted.insert(transaction);
+                self.yes_votes.insert(transaction);
                 if redo.is_empty() {
                     self.legacy_votes.insert(transaction);
                 }
@@ -205,7 +205,7 @@ impl<D: Dialect> Scheduler<D> {
         }
     }
 
-    fn start_prepare(&mut self, transaction: Transaction, bytes: Bytes) {
+    fn start_prepare(&mut self, transaction: Transaction, work_bytes: Bytes) {
         // The job that finishes the earlier attempt would also finish the new one, because both
         // have the same name.
         if let Some(ActiveJob::Deciding | ActiveJob::CleaningUp(_)) =
@@ -221,14 +221,14 @@ impl<D: Dialect> Scheduler<D> {
         let cancel_signal = Arc::<Notify>::default();
         let job = ActiveJob::Preparing(Arc::clone(&cancel_signal), None);
         self.active_jobs.insert(transaction, job);
-        let stale_name = self.prepared.remove(&transaction);
+        let stale_name = self.prepared_names.remove(&transaction);
         self.jobs.spawn(async move {
             // Run in a separate task, so that a panic in the work becomes a no vote. The panic
             // closes the connection, which rolls back.
             let mut task = JoinSet::new();
             task.spawn(async move {
                 let attempt =
-                    database.prepare(transaction, bytes, &*work, &cancel_signal, stale_name);
+                    database.prepare(transaction, work_bytes, &*work, &cancel_signal, stale_name);
                 attempt.await
             });
             let reason = Bytes::from_static(b"the work panicked");
@@ -241,8 +241,8 @@ impl<D: Dialect> Scheduler<D> {
     fn on_voted(&mut self, transaction: Transaction, vote: Vote, leftovers: Leftovers<D::Backend>) {
         if let Vote::Yes { .. } = vote {
             let name = self.database.names.name(transaction);
-            self.prepared.insert(transaction, name);
-            self.voted.insert(transaction);
+            self.prepared_names.insert(transaction, name);
+            self.yes_votes.insert(transaction);
             self.legacy_votes.remove(&transaction);
             self.database.commits().record_yes_vote(transaction);
         }
@@ -278,8 +278,8 @@ impl<D: Dialect> Scheduler<D> {
             Some(ActiveJob::CleaningUp(deferred_decision)) => deferred_decision,
             _ => None,
         };
-        if let Some(finished) = &mut self.finished_during_survey {
-            finished.insert(transaction);
+        if let Some(finished_transactions) = &mut self.finished_during_survey {
+            finished_transactions.insert(transaction);
         }
         if let Some(discrepancy) = discrepancy {
             self.on_discrepancy(transaction, discrepancy);
@@ -306,8 +306,8 @@ impl<D: Dialect> Scheduler<D> {
             Some(ActiveJob::Deciding) => return,
             None => {}
         }
-        let has_voted = self.voted.contains(&transaction);
-        let prepared_name = self.prepared.get(&transaction);
+        let has_voted = self.yes_votes.contains(&transaction);
+        let prepared_name = self.prepared_names.get(&transaction);
         let outcome = match (outcome, prepared_name) {
             (Outcome::Commit, _) => outcome,
             (Outcome::Abort, _) if has_voted => outcome,
@@ -359,10 +359,10 @@ impl<D: Dialect> Scheduler<D> {
     }
 
     fn build_decision(&self, transaction: Transaction, outcome: Outcome, redo: Bytes) -> Decision {
-        let prepared_name = self.prepared.get(&transaction).cloned();
+        let prepared_name = self.prepared_names.get(&transaction).cloned();
         Decision {
             transaction,
-            was_prepared: prepared_name.is_some() || self.voted.contains(&transaction),
+            was_prepared: prepared_name.is_some() || self.yes_votes.contains(&transaction),
             is_legacy_vote: prepared_name.is_none() && self.legacy_votes.contains(&transaction),
             name: prepared_name.unwrap_or_else(|| self.database.names.name(transaction)),
             outcome,
@@ -373,9 +373,9 @@ impl<D: Dialect> Scheduler<D> {
 
     fn on_discrepancy(&mut self, transaction: Transaction, discrepancy: Discrepancy) {
         self.active_jobs.remove(&transaction);
-        self.prepared.remove(&transaction);
+        self.prepared_names.remove(&transaction);
         // Keep a retry from mistaking it for a commit of the first release.
-        self.voted.insert(transaction);
+        self.yes_votes.insert(transaction);
         self.legacy_votes.remove(&transaction);
         let is_unknown = self.unlogged_commits.contains(&transaction);
         let reported_discrepancy = match discrepancy {
@@ -402,16 +402,16 @@ impl<D: Dialect> Scheduler<D> {
 
     fn on_outcome_applied(&mut self, transaction: Transaction, outcome: Outcome) {
         self.active_jobs.remove(&transaction);
-        self.prepared.remove(&transaction);
-        self.voted.remove(&transaction);
+        self.prepared_names.remove(&transaction);
+        self.yes_votes.remove(&transaction);
         self.legacy_votes.remove(&transaction);
         self.unconfirmed_decisions.remove(&transaction);
         self.committed_at_startup.remove(&transaction);
         self.unlogged_commits.remove(&transaction);
         self.deferred_operator_outcomes.remove(&transaction);
         self.database.unsettled().remove(&transaction);
-        if let Some(finished) = &mut self.finished_during_survey {
-            finished.insert(transaction);
+        if let Some(finished_transactions) = &mut self.finished_during_survey {
+            finished_transactions.insert(transaction);
         }
         if outcome == Outcome::Commit {
             self.record_commit(transaction);
@@ -463,7 +463,7 @@ impl<D: Dialect> Scheduler<D> {
             is_from_operator: true,
             ..self.build_decision(transaction, outcome, Bytes::new())
         };
-        let is_prepared = self.prepared.contains_key(&transaction);
+        let is_prepared = self.prepared_names.contains_key(&transaction);
         self.active_jobs.insert(transaction, ActiveJob::Deciding);
         self.database.commits().mark_unconfirmed(transaction);
         let database = Arc::clone(&self.database);
@@ -508,10 +508,10 @@ impl<D: Dialect> Scheduler<D> {
             return;
         }
         self.finished_during_survey = Some(BTreeSet::new());
-        let (database, is_first) = (Arc::clone(&self.database), !self.is_surveyed);
+        let (database, is_first_survey) = (Arc::clone(&self.database), !self.is_surveyed);
         self.jobs.spawn(async move {
             loop {
-                match database.survey(is_first).await {
+                match database.survey(is_first_survey).await {
                     Ok(survey) => {
                         if retry.failures > 0 {
                             database.clear_failure();
@@ -528,29 +528,31 @@ impl<D: Dialect> Scheduler<D> {
     /// Handles the prepared transactions that a survey found. Commits again those that were already
     /// committed, and reports the rest to the protocol, which knows which to abort and which are in
     /// doubt.
-    fn on_survey_complete(&mut self, survey: Survey, is_first: bool) {
-        let finished = mem::take(&mut self.finished_during_survey).unwrap_or_default();
+    fn on_survey_complete(&mut self, survey: Survey, is_first_survey: bool) {
+        let finished_transactions = mem::take(&mut self.finished_during_survey).unwrap_or_default();
         if !self.is_surveyed {
             self.is_surveyed = true;
             (self.committed_at_startup, self.own_commits) = (survey.committed, survey.own_commits);
         }
-        let mut discovered = Vec::new();
+        let mut discovered_transactions = Vec::new();
         for (transaction, name) in survey.prepared {
-            if finished.contains(&transaction) || self.active_jobs.contains_key(&transaction) {
+            if finished_transactions.contains(&transaction)
+                || self.active_jobs.contains_key(&transaction)
+            {
                 continue;
             }
-            self.prepared.insert(transaction, name);
+            self.prepared_names.insert(transaction, name);
             let is_committed = self.database.commits().contains(transaction);
             if is_committed {
                 // A lagging standby has taken over.
                 self.apply_outcome(transaction, Outcome::Commit, Bytes::new());
             } else {
-                discovered.push(transaction);
+                discovered_transactions.push(transaction);
             }
         }
         let unlogged_commits = self.take_unlogged_commits();
         self.unlogged_commits.extend(&unlogged_commits);
-        discovered.extend(unlogged_commits);
+        discovered_transactions.extend(unlogged_commits);
         self.database.refresh_lost_commits();
         self.wake_for_checkpoint();
         let unconfirmed_decisions = self.unconfirmed_decisions.iter();
@@ -562,8 +564,8 @@ impl<D: Dialect> Scheduler<D> {
         for (transaction, (outcome, redo)) in unconfirmed_decisions {
             self.apply_outcome(transaction, outcome, redo);
         }
-        if is_first || !discovered.is_empty() {
-            self.report_prepared(discovered);
+        if is_first_survey || !discovered_transactions.is_empty() {
+            self.report_prepared(discovered_transactions);
         }
     }
 
@@ -581,7 +583,7 @@ impl<D: Dialect> Scheduler<D> {
         let commits = self.database.commits();
         self.own_commits.retain(|transaction| {
             self.committed_at_startup.contains(transaction)
-                && !self.voted.contains(transaction)
+                && !self.yes_votes.contains(transaction)
                 && !self.unconfirmed_decisions.contains_key(transaction)
                 && !self.active_jobs.contains_key(transaction)
                 && !commits.contains(*transaction)

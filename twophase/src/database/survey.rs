@@ -18,10 +18,13 @@ pub(super) struct Survey {
 
 impl<D: Dialect> Database<D> {
     /// This participant's prepared transactions.
-    pub(crate) async fn list(&self) -> Result<Vec<Prepared>, D::Error> {
-        let mut pooled = self.decision_pool.checkout().await?;
-        let prepared_names = self.dialect.list_prepared(&mut pooled.session).await?;
-        pooled.release_with_reset().await;
+    pub(crate) async fn list_own_prepared(&self) -> Result<Vec<Prepared>, D::Error> {
+        let mut pooled_session = self.decision_pool.checkout().await?;
+        let prepared_names = self
+            .dialect
+            .list_prepared(&mut pooled_session.session)
+            .await?;
+        pooled_session.release_with_reset().await;
         let own_prepared = prepared_names.into_iter().filter_map(|(name, age)| {
             let transaction = self.names.parse_transaction(&name)?;
             Some(Prepared { transaction, age })
@@ -51,7 +54,7 @@ impl<D: Dialect> Database<D> {
 
     /// Lists the prepared transactions. After a failover, also determines which remembered commits
     /// are missing.
-    pub(super) async fn survey(&self, is_first: bool) -> Result<Survey, D::Error> {
+    pub(super) async fn survey(&self, is_first_survey: bool) -> Result<Survey, D::Error> {
         let (mut claim_guard, history) = self.claim_and_read_history().await?;
         let session = &mut claim_guard.session;
         // Take this snapshot before reading the rows. Later commits are either on this server or
@@ -73,7 +76,7 @@ impl<D: Dialect> Database<D> {
         });
         let prepared: Vec<_> = transactions.collect();
         let (mut proven_commits, mut own_commits) = (BTreeSet::new(), Vec::new());
-        if is_first || !to_verify.is_empty() || snapshot.has_lost_commits() {
+        if is_first_survey || !to_verify.is_empty() || snapshot.has_lost_commits() {
             // Read the rows after the prepared list, so that a transaction that an operator commits
             // in between appears in at least one of them.
             let markers = self
@@ -86,7 +89,7 @@ impl<D: Dialect> Database<D> {
                     .iter()
                     .filter_map(|name| self.names.transaction_proven_by(name)),
             );
-            if is_first {
+            if is_first_survey {
                 let markers = markers.iter().filter(|name| self.names.is_own(name));
                 own_commits.extend(markers.filter_map(|name| self.names.parse_transaction(name)));
             }
@@ -97,13 +100,13 @@ impl<D: Dialect> Database<D> {
             .iter()
             .map(|(transaction, _)| *transaction)
             .collect();
-        let mut missing = to_verify;
-        missing.retain(|transaction| {
+        let mut missing_commits = to_verify;
+        missing_commits.retain(|transaction| {
             !proven_commits.contains(transaction) && !prepared_set.contains(transaction)
         });
         let mut commits = self.commits();
-        commits.record_audit(&snapshot, history, &missing, &proven_commits);
-        let committed = if is_first {
+        commits.record_audit(&snapshot, history, &missing_commits, &proven_commits);
+        let committed = if is_first_survey {
             proven_commits
         } else {
             BTreeSet::new()
@@ -117,16 +120,19 @@ impl<D: Dialect> Database<D> {
 
     /// Deletes the marker rows of forgotten commits. After a failure, the next call deletes them.
     pub(super) async fn delete_obsolete_markers(&self) -> Result<(), D::Error> {
-        let mut pooled = self.decision_pool.checkout().await?;
-        let markers = self.dialect.list_markers(&mut pooled.session).await?;
+        let mut pooled_session = self.decision_pool.checkout().await?;
+        let markers = self
+            .dialect
+            .list_markers(&mut pooled_session.session)
+            .await?;
         let mut markers = markers.unwrap_or_default();
         markers.retain(|name| self.commits().may_delete_marker(&self.names, name));
         if !markers.is_empty() {
             self.dialect
-                .delete_markers(&mut pooled.session, &markers)
+                .delete_markers(&mut pooled_session.session, &markers)
                 .await?;
         }
-        pooled.release_with_reset().await;
+        pooled_session.release_with_reset().await;
         Ok(())
     }
 }

@@ -32,7 +32,7 @@ use std::{
 /// # Errors
 /// Fails for an unknown parameter or value, and for a file that cannot be used.
 pub fn parse(url: &str) -> Result<Opts, ConnectionStringError> {
-    let (mut mode, mut ca, mut certificate, mut key) = (None, None, None, None);
+    let (mut mode, mut ca_path, mut certificate, mut key) = (None, None, None, None);
     let (mut library_option, mut charset) = (None, None);
     let remaining_url = extract_url_parameters(url, |name, value| {
         if [
@@ -47,7 +47,7 @@ pub fn parse(url: &str) -> Result<Opts, ConnectionStringError> {
         }
         match &*name.to_ascii_lowercase().replace(['-', '_'], "") {
             "sslmode" => mode = Some(value.to_ascii_uppercase().replace('-', "_")),
-            "sslca" => ca = Some(value),
+            "sslca" => ca_path = Some(value),
             "sslcert" => certificate = Some(value),
             "sslkey" => key = Some(value),
             "charset" | "characterencoding" | "defaultcharacterset" => charset = Some(value),
@@ -69,7 +69,7 @@ pub fn parse(url: &str) -> Result<Opts, ConnectionStringError> {
         _ => invalid_string_error(error.to_string()),
     })?;
     let client_files = ClientFiles::new(certificate, key, "ssl-cert and ssl-key")?;
-    let implied_mode = match (&ca, &client_files) {
+    let implied_mode = match (&ca_path, &client_files) {
         (Some(_), _) => Some("VERIFY_CA"),
         (None, Some(_)) => Some("REQUIRED"),
         (None, None) => None,
@@ -90,7 +90,7 @@ pub fn parse(url: &str) -> Result<Opts, ConnectionStringError> {
         }
         (None | Some("DISABLED"), _) => {}
         (Some(mode), None) => {
-            let tls = tls_options(mode, ca, client_files)?;
+            let tls = tls_options(mode, ca_path, client_files)?;
             opts = OptsBuilder::from_opts(opts).ssl_opts(tls).into();
         }
     }
@@ -108,7 +108,7 @@ pub fn parse(url: &str) -> Result<Opts, ConnectionStringError> {
 
 fn tls_options(
     mode: &str,
-    ca: Option<String>,
+    ca_path: Option<String>,
     client_files: Option<ClientFiles>,
 ) -> Result<SslOpts, ConnectionStringError> {
     if !["REQUIRED", "VERIFY_CA", "VERIFY_IDENTITY"].contains(&mode) {
@@ -118,7 +118,7 @@ fn tls_options(
     }
     let mut tls = SslOpts::default().with_danger_skip_domain_validation(mode != "VERIFY_IDENTITY");
     // The files are read now so that a bad one is reported with its name, and not retried.
-    match ca.map(PathBuf::from) {
+    match ca_path.map(PathBuf::from) {
         Some(path) => {
             read_roots(&path)?;
             tls = tls.with_root_certs([path.into()].into());
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn the_mode_selects_encryption_and_verification() {
-        for (query, verifies) in [
+        for (query, expected_strictness) in [
             ("", None),
             ("charset=utf8mb4", None),
             ("characterEncoding=UTF-8", None),
@@ -184,7 +184,11 @@ mod tests {
             let opts = parse_with_query(&format!("{query}&stmt_cache_size=7")).expect(query);
             let is_strict =
                 |tls: &SslOpts| !tls.accept_invalid_certs() && !tls.skip_domain_validation();
-            assert_eq!(opts.ssl_opts().map(is_strict), verifies, "{query}");
+            assert_eq!(
+                opts.ssl_opts().map(is_strict),
+                expected_strictness,
+                "{query}"
+            );
             assert_eq!((opts.pass(), opts.stmt_cache_size()), (Some("secret"), 7));
         }
     }

@@ -100,10 +100,10 @@ impl MySql {
             Ok(mut session) => {
                 initialize_database(&mut session).await?;
                 if let Some(tables) = find_non_transactional_tables(&mut session).await? {
-                    let prepared = list_prepared(&mut session).await?;
+                    let prepared_names = list_prepared(&mut session).await?;
                     // Start anyway if transactions are prepared, so that their outcomes can be
                     // applied. New work is rejected.
-                    if !prepared
+                    if !prepared_names
                         .iter()
                         .any(|name| names.parse_transaction(name).is_some())
                     {
@@ -256,8 +256,8 @@ impl MySql {
 /// Formats a name as a two-part XID, because XA statements take no parameters. [`Names`] has built
 /// or parsed the name, so it needs no escaping.
 fn format_xid(name: &str) -> String {
-    let (global, branch) = name.split_at(name.len().min(XID_PART_BYTES_MAX));
-    format!("'{global}','{branch}'")
+    let (global_id, branch_qualifier) = name.split_at(name.len().min(XID_PART_BYTES_MAX));
+    format!("'{global_id}','{branch_qualifier}'")
 }
 
 impl Dialect for MySql {
@@ -322,9 +322,9 @@ impl Dialect for MySql {
         session
             .run(&format!("SET SESSION wait_timeout = {wait_timeout}"))
             .await?;
-        let acquired: Vec<Option<u8>> =
+        let lock_result: Vec<Option<u8>> =
             convert_rows(session.execute("SELECT GET_LOCK(?, 1)", name).await?)?;
-        session.holds_claim = acquired == [Some(1)];
+        session.holds_claim = lock_result == [Some(1)];
         // Another server may have taken over. Check its tables now, while new work waits for the
         // claim.
         self.check_tables(session).await?;
@@ -491,13 +491,13 @@ impl Dialect for MySql {
             quoted_names.join(", ")
         );
         let ages: Vec<(String, Option<i64>)> = session.query(&sql).await?;
-        let prepared = names.into_iter().map(|name| {
+        let names_with_ages = names.into_iter().map(|name| {
             let age = ages.iter().find(|(marker_name, _)| *marker_name == name);
             let seconds = age.and_then(|(_, seconds)| *seconds);
             let seconds = seconds.map_or(0, |seconds| seconds.max(0).unsigned_abs());
             (name, Duration::from_secs(seconds))
         });
-        Ok(prepared.collect())
+        Ok(names_with_ages.collect())
     }
 
     async fn finish(
@@ -516,9 +516,9 @@ impl Dialect for MySql {
         if let Some(mut holder) = holder {
             // After a switchover, the holder still leads to the old primary.
             if self.is_alive(&mut holder).await && holder.run(&sql).await.is_ok() {
-                let confirmed = FinishResponse::Confirmed;
+                let confirmed_response = FinishResponse::Confirmed;
                 let verified_response = self
-                    .verify_commit(session, name, outcome, confirmed)
+                    .verify_commit(session, name, outcome, confirmed_response)
                     .await?;
                 if verified_response == FinishResponse::Confirmed && holder.reset().await {
                     lock(&self.idle_sessions).push(holder);

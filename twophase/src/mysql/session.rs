@@ -72,8 +72,8 @@ impl Session {
             .prefer_socket(false)
             .init(Vec::<String>::new())
             .setup(setup_statements(settings));
-        let connecting = tokio::time::timeout(timeout, Conn::new(opts));
-        let connection = connecting.await.map_err(|_| MysqlError::Silent)??;
+        let connect_future = tokio::time::timeout(timeout, Conn::new(opts));
+        let connection = connect_future.await.map_err(|_| MysqlError::Silent)??;
         let mut session = Self {
             backend: Backend {
                 connection_id: connection.id(),
@@ -168,7 +168,7 @@ impl Session {
     /// Executes a statement whose only parameter is `name`, and returns its rows.
     pub(super) async fn execute(&mut self, sql: &str, name: &str) -> Result<Vec<Row>, MysqlError> {
         let (timeout, connection) = (self.timeout, self.connection()?);
-        let executing = async {
+        let execute_future = async {
             let statement = connection.prep(sql).await?;
             let rows = connection.exec(&statement, (name,)).await;
             // Without a cache, the client library never closes a statement.
@@ -177,7 +177,7 @@ impl Session {
             }
             rows
         };
-        let rows = tokio::time::timeout(timeout, executing);
+        let rows = tokio::time::timeout(timeout, execute_future);
         let rows = rows.await.map_err(|_| MysqlError::Silent)??;
         self.last_response = Instant::now();
         Ok(rows)
@@ -241,8 +241,9 @@ impl Session {
 
 /// Fails on an unexpected NULL or type, where the client library's own conversion would panic.
 pub(super) fn convert_rows<T: FromRow>(rows: Vec<Row>) -> Result<Vec<T>, MysqlError> {
-    let converted: Result<_, _> = rows.into_iter().map(T::from_row_opt).collect();
-    converted.map_err(|error| MysqlError::Database(DriverError::FromRow { row: error.0 }.into()))
+    let converted_rows: Result<_, _> = rows.into_iter().map(T::from_row_opt).collect();
+    converted_rows
+        .map_err(|error| MysqlError::Database(DriverError::FromRow { row: error.0 }.into()))
 }
 
 /// The `wait_timeout` in seconds that makes the server close a connection that is idle for longer

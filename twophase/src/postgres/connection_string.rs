@@ -64,17 +64,17 @@ pub fn parse(connection_string: &str) -> Result<(Config, Tls), ConnectionStringE
         true
     };
     let schemes = ["postgres://", "postgresql://"];
-    let rest = match schemes.iter().any(|s| connection_string.starts_with(s)) {
+    let remaining_string = match schemes.iter().any(|s| connection_string.starts_with(s)) {
         true => extract_url_parameters(connection_string, consume_parameter)?,
         false => extract_pair_parameters(connection_string, consume_parameter)?,
     };
-    let parsed: Config = rest.parse().map_err(|error| {
+    let parsed_config: Config = remaining_string.parse().map_err(|error| {
         let reason = describe_error(&error);
         invalid_string_error(format!(
             "{reason}: use only the parameters and values in docs/reference/postgresql.md"
         ))
     })?;
-    let mut config = libpq::apply(&parsed, &parameters)?;
+    let mut config = libpq::apply(&parsed_config, &parameters)?;
 
     let uses_system_roots = root_cert.as_deref() == Some("system");
     let default_mode = if uses_system_roots {
@@ -128,36 +128,37 @@ fn extract_pair_parameters(
     mut consume_parameter: impl FnMut(&str, String) -> bool,
 ) -> Result<String, ConnectionStringError> {
     // The message quotes nothing, because the malformed part may be a password.
-    let malformed = || {
+    let malformed_error = || {
         invalid_string_error("expected a postgresql:// URL, or pairs such as host=db user='a b'")
     };
-    let (mut retained, mut rest) = (String::new(), text.trim_start());
+    let (mut retained_pairs, mut rest) = (String::new(), text.trim_start());
     while !rest.is_empty() {
-        let (key, after_key) = rest.split_once('=').ok_or_else(malformed)?;
+        let (key, after_key) = rest.split_once('=').ok_or_else(malformed_error)?;
         let key = key.trim_end();
         if key.is_empty() || !key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
-            return Err(malformed());
+            return Err(malformed_error());
         }
-        let (value, after_value) = read_value(after_key.trim_start()).ok_or_else(malformed)?;
+        let (value, after_value) =
+            read_value(after_key.trim_start()).ok_or_else(malformed_error)?;
         if !consume_parameter(key, value) {
-            retained.push_str(&rest[..rest.len() - after_value.len()]);
-            retained.push(' ');
+            retained_pairs.push_str(&rest[..rest.len() - after_value.len()]);
+            retained_pairs.push(' ');
         }
         rest = after_value.trim_start();
     }
-    Ok(retained)
+    Ok(retained_pairs)
 }
 
 /// Returns the value at the start of `text` and the remaining text, or `None` for an open quote.
 fn read_value(text: &str) -> Option<(String, &str)> {
-    let quoted = text.strip_prefix('\'');
-    let (mut value, mut chars) = (String::new(), quoted.unwrap_or(text).chars());
+    let after_open_quote = text.strip_prefix('\'');
+    let (mut value, mut chars) = (String::new(), after_open_quote.unwrap_or(text).chars());
     loop {
         match chars.next() {
             Some('\\') => value.extend(chars.next()),
-            Some('\'') if quoted.is_some() => break,
-            Some(c) if quoted.is_some() || !c.is_whitespace() => value.push(c),
-            None if quoted.is_some() => return None,
+            Some('\'') if after_open_quote.is_some() => break,
+            Some(c) if after_open_quote.is_some() || !c.is_whitespace() => value.push(c),
+            None if after_open_quote.is_some() => return None,
             _ => break,
         }
     }

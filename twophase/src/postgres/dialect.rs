@@ -387,11 +387,11 @@ impl Dialect for PostgreSql {
         let proof = match proof {
             Ok(proof) => proof,
             Err(error) => {
-                let Some(refused) = explain_marker_error(&error) else {
+                let Some(reason) = explain_marker_error(&error) else {
                     return Err(error);
                 };
                 session.query("ROLLBACK").await?;
-                return Ok(Preparation::Refused(refused));
+                return Ok(Preparation::Refused(reason));
             }
         };
         let redo = match proof.first() {
@@ -450,12 +450,12 @@ impl Dialect for PostgreSql {
         let sql = "SELECT gid, extract(epoch FROM clock_timestamp() - prepared)::float8 \
                    FROM pg_prepared_xacts WHERE database = current_database()";
         let rows = session.query(sql).await?;
-        let prepared = rows.iter().map(|row| {
+        let names_with_ages = rows.iter().map(|row| {
             let seconds = required_column(Some(row), 1, "pg_prepared_xacts.prepared")?;
             let age = Duration::try_from_secs_f64(seconds).unwrap_or_default();
             Ok((required_column(Some(row), 0, "pg_prepared_xacts.gid")?, age))
         });
-        prepared.collect()
+        names_with_ages.collect()
     }
 
     async fn fetch_proof(&self, session: &mut Session, name: &str) -> Result<Bytes, PostgresError> {
@@ -513,7 +513,7 @@ impl Dialect for PostgreSql {
                 {
                     self.void_proofs().insert(redo.clone());
                 }
-                proven => return proven,
+                result => return result,
             }
         }
         let Some(table_name) = self.marker_table(session)? else {

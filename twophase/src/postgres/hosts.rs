@@ -41,8 +41,8 @@ where
         hosts = [database.clone()].into();
     } else {
         // Waiting work must get a connection in time even if all other hosts are down.
-        let count = u32::try_from(hosts.len()).unwrap_or(u32::MAX);
-        host_timeout = primary_timeout(settings) / count.saturating_mul(2);
+        let host_count = u32::try_from(hosts.len()).unwrap_or(u32::MAX);
+        host_timeout = primary_timeout(settings) / host_count.saturating_mul(2);
         for host in &mut hosts {
             // A host may have two addresses.
             let configured_timeout = database.get_connect_timeout().copied();
@@ -51,11 +51,11 @@ where
             );
         }
     }
-    let connecting = timeout(
+    let connect_future = timeout(
         total_timeout,
         connect_to_best_host(hosts, host_timeout, settings, tls, primary),
     );
-    connecting.await.map_err(|_| PostgresError::Silent)?
+    connect_future.await.map_err(|_| PostgresError::Silent)?
 }
 
 /// Tries the hosts in a staggered order: each starts once the previous one has responded or used up
@@ -73,15 +73,15 @@ where
     T: MakeTlsConnect<Socket, Stream: Send, TlsConnect: Send> + Clone + Send + 'static,
     <T::TlsConnect as TlsConnect<Socket>>::Future: Send,
 {
-    let (mut connecting, mut last_error) = (JoinSet::new(), PostgresError::Silent);
-    let (mut best, last_index) = (None::<Session>, hosts.len() - 1);
+    let (mut connect_tasks, mut last_error) = (JoinSet::new(), PostgresError::Silent);
+    let (mut best_session, last_index) = (None::<Session>, hosts.len() - 1);
     let (total_timeout, search_started_at) = (primary_timeout(settings), Instant::now());
-    let is_eligible = |best: &Session| best.is_eligible(primary);
+    let is_eligible = |best_session: &Session| best_session.is_eligible(primary);
     for (position, host) in hosts.into_iter().enumerate() {
         let (settings, tls, started_at) = (settings.clone(), tls.clone(), Instant::now());
-        connecting.spawn(async move { (position, connect_to_host(host, &settings, tls).await) });
+        connect_tasks.spawn(async move { (position, connect_to_host(host, &settings, tls).await) });
         loop {
-            let wait = match best.as_ref().map(is_eligible) {
+            let wait_timeout = match best_session.as_ref().map(is_eligible) {
                 // The caller applies the timeout.
                 None if position == last_index => Duration::MAX,
                 Some(false) if position == last_index => {
@@ -89,11 +89,12 @@ where
                 }
                 _ => host_timeout.saturating_sub(started_at.elapsed()),
             };
-            let Ok(Some(joined)) = timeout(wait, connecting.join_next()).await else {
+            let Ok(Some(join_result)) = timeout(wait_timeout, connect_tasks.join_next()).await
+            else {
                 break;
             };
             // The client library does not panic, and its task is not aborted.
-            let Ok((host_index, connect_result)) = joined else {
+            let Ok((host_index, connect_result)) = join_result else {
                 continue;
             };
             match connect_result {
@@ -101,21 +102,21 @@ where
                     return Ok(session);
                 }
                 Ok(session) => {
-                    let is_better = |best: &Session| session.is_better_than(best);
-                    if best.as_ref().is_none_or(is_better) {
-                        best = Some(session);
+                    let is_better = |best_session: &Session| session.is_better_than(best_session);
+                    if best_session.as_ref().is_none_or(is_better) {
+                        best_session = Some(session);
                     }
                 }
                 Err(error) => last_error = error,
             }
             if host_index == position
-                && (position < last_index || best.as_ref().is_some_and(is_eligible))
+                && (position < last_index || best_session.as_ref().is_some_and(is_eligible))
             {
                 break;
             }
         }
     }
-    best.ok_or(last_error)
+    best_session.ok_or(last_error)
 }
 
 /// Connects to one host. Its name may resolve to several servers, of which the client library picks
@@ -131,14 +132,14 @@ where
     T::Stream: 'static,
 {
     host.target_session_attrs(TargetSessionAttrs::ReadWrite);
-    let connected = match host.connect(tls.clone()).await {
-        Ok(connected) => connected,
+    let client_and_connection = match host.connect(tls.clone()).await {
+        Ok(client_and_connection) => client_and_connection,
         Err(_) => {
             host.target_session_attrs(TargetSessionAttrs::Any);
             host.connect(tls).await?
         }
     };
-    Session::open(connected, settings).await
+    Session::open(client_and_connection, settings).await
 }
 
 /// Splits the configuration into one per host. Returns an empty list if it is invalid, so that the
@@ -146,12 +147,12 @@ where
 fn split_by_host(database: &Config) -> Vec<Config> {
     let (names, addresses) = (database.get_hosts(), database.get_hostaddrs());
     let ports = database.get_ports();
-    let count = names.len().max(addresses.len());
+    let host_count = names.len().max(addresses.len());
     let is_valid = [names.len(), addresses.len()]
         .iter()
-        .all(|length| [0, count].contains(length))
-        && (ports.len() < 2 || ports.len() == count);
-    let hosts = (0..count).filter(|_| is_valid).map(|position| {
+        .all(|length| [0, host_count].contains(length))
+        && (ports.len() < 2 || ports.len() == host_count);
+    let hosts = (0..host_count).filter(|_| is_valid).map(|position| {
         let mut host = without_host(database);
         match names.get(position) {
             Some(Host::Tcp(name)) => drop(host.host(name)),
@@ -171,42 +172,43 @@ fn split_by_host(database: &Config) -> Vec<Config> {
 
 /// Copies all settings except hosts and ports, because the client library cannot remove a host.
 pub(super) fn without_host(database: &Config) -> Config {
-    let mut host = Config::new();
+    let mut config = Config::new();
     if let Some(user) = database.get_user() {
-        host.user(user);
+        config.user(user);
     }
     if let Some(password) = database.get_password() {
-        host.password(password);
+        config.password(password);
     }
     if let Some(name) = database.get_dbname() {
-        host.dbname(name);
+        config.dbname(name);
     }
     if let Some(options) = database.get_options() {
-        host.options(options);
+        config.options(options);
     }
     if let Some(name) = database.get_application_name() {
-        host.application_name(name);
+        config.application_name(name);
     }
     if let Some(limit) = database.get_connect_timeout() {
-        host.connect_timeout(*limit);
+        config.connect_timeout(*limit);
     }
     if let Some(limit) = database.get_tcp_user_timeout() {
-        host.tcp_user_timeout(*limit);
+        config.tcp_user_timeout(*limit);
     }
     if let Some(interval) = database.get_keepalives_interval() {
-        host.keepalives_interval(interval);
+        config.keepalives_interval(interval);
     }
     if let Some(retries) = database.get_keepalives_retries() {
-        host.keepalives_retries(retries);
+        config.keepalives_retries(retries);
     }
-    host.keepalives(database.get_keepalives())
+    config
+        .keepalives(database.get_keepalives())
         .keepalives_idle(database.get_keepalives_idle())
         .ssl_mode(database.get_ssl_mode())
         .ssl_negotiation(database.get_ssl_negotiation())
         .channel_binding(database.get_channel_binding())
         .load_balance_hosts(database.get_load_balance_hosts())
         .target_session_attrs(database.get_target_session_attrs());
-    host
+    config
 }
 
 #[cfg(test)]

@@ -27,17 +27,17 @@ pub(super) const PARAMETER_NAMES: [&str; 11] = [
 
 /// Adds `parameters` to the configuration that was parsed from the rest of a connection string.
 pub(super) fn apply(
-    parsed: &Config,
+    parsed_config: &Config,
     parameters: &[(String, String)],
 ) -> Result<Config, ConnectionStringError> {
-    let mut config = without_host(parsed);
+    let mut config = without_host(parsed_config);
     for (name, value) in parameters {
         let result = set_parameter(&mut config, name, value);
         result.map_err(|remedy| invalid_string_error(format!("{name}={value}: {remedy}")))?;
     }
     // `?host=` and `?port=` replace the parts of the URL. The client library would add to them.
     if config.get_hosts().is_empty() {
-        for host in parsed.get_hosts() {
+        for host in parsed_config.get_hosts() {
             match host {
                 Host::Tcp(name) => config.host(name),
                 Host::Unix(path) => config.host_path(path),
@@ -45,11 +45,11 @@ pub(super) fn apply(
         }
     }
     if config.get_ports().is_empty() {
-        for port in parsed.get_ports() {
+        for port in parsed_config.get_ports() {
             config.port(*port);
         }
     }
-    for address in parsed.get_hostaddrs() {
+    for address in parsed_config.get_hostaddrs() {
         config.hostaddr(*address);
     }
     let host_count = config.get_hosts().len().max(config.get_hostaddrs().len());

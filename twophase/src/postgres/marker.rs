@@ -43,8 +43,8 @@ pub(super) const COMMIT_LOCALLY: &str = "SET LOCAL synchronous_commit = local";
 impl MarkerTable {
     /// Finds the table, creating it if it is missing and the role is allowed to.
     pub(super) async fn open(session: &Session) -> Result<Self, PostgresError> {
-        if let Some(markers) = Self::find(session).await? {
-            return Ok(markers);
+        if let Some(marker_table) = Self::find(session).await? {
+            return Ok(marker_table);
         }
         let create_sql = format!(
             "{COMMIT_LOCALLY}; CREATE TABLE {MARKER_TABLE_NAME} (name text PRIMARY KEY, \
@@ -172,8 +172,8 @@ impl PostgreSql {
     /// closed before their next use.
     pub(super) async fn refresh_markers(&self, session: &mut Session) -> Result<(), PostgresError> {
         let has_no_table = matches!(self.marker_table(session), Ok(None));
-        if has_no_table && let Some(markers) = MarkerTable::find(session).await? {
-            session.markers = markers;
+        if has_no_table && let Some(marker_table) = MarkerTable::find(session).await? {
+            session.markers = marker_table;
             self.check_marker_table_access(session).await?;
         }
         Ok(())

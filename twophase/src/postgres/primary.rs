@@ -66,8 +66,8 @@ impl Primary {
     /// then be the only server left, restored from an older copy of its files.
     pub(super) fn try_adopt(&mut self, instance: &Instance, now: Instant) -> bool {
         if self.instance.supersedes(instance) {
-            let since = *self.silent_since.get_or_insert(now);
-            if now.saturating_duration_since(since) < FORMER_PRIMARY_FALLBACK_DELAY {
+            let silent_since = *self.silent_since.get_or_insert(now);
+            if now.saturating_duration_since(silent_since) < FORMER_PRIMARY_FALLBACK_DELAY {
                 return false;
             }
         }
@@ -105,35 +105,36 @@ mod tests {
     #[test]
     fn an_old_primary_is_used_only_when_the_new_one_is_gone() {
         let started_at = Instant::now();
-        let [old, new] = ["7 00000009", "7 0000000A"].map(|server| instance(server, "1"));
-        let mut primary = Primary::new(old.clone());
-        assert!(primary.try_adopt(&new, started_at));
+        let [old_instance, new_instance] =
+            ["7 00000009", "7 0000000A"].map(|server| instance(server, "1"));
+        let mut primary = Primary::new(old_instance.clone());
+        assert!(primary.try_adopt(&new_instance, started_at));
         // The time without any connection attempt does not count.
         let mut now = started_at + FORMER_PRIMARY_FALLBACK_DELAY * 2;
-        assert!(!primary.try_adopt(&old, now));
-        assert_eq!(primary.instance, new);
+        assert!(!primary.try_adopt(&old_instance, now));
+        assert_eq!(primary.instance, new_instance);
         // The server was restarted with the same files.
-        let restarted = instance("7 0000000A", "2");
-        assert!(primary.try_adopt(&restarted, now));
+        let restarted_instance = instance("7 0000000A", "2");
+        assert!(primary.try_adopt(&restarted_instance, now));
         now += FORMER_PRIMARY_FALLBACK_DELAY;
-        assert!(!primary.try_adopt(&old, now));
+        assert!(!primary.try_adopt(&old_instance, now));
         // An earlier connection to it is still in use.
-        assert!(primary.on_response(&restarted) && !primary.on_response(&old));
+        assert!(primary.on_response(&restarted_instance) && !primary.on_response(&old_instance));
         now += FORMER_PRIMARY_FALLBACK_DELAY;
-        assert!(!primary.try_adopt(&old, now));
-        assert!(!primary.try_adopt(&old, now + FORMER_PRIMARY_FALLBACK_DELAY / 2));
+        assert!(!primary.try_adopt(&old_instance, now));
+        assert!(!primary.try_adopt(&old_instance, now + FORMER_PRIMARY_FALLBACK_DELAY / 2));
         now += FORMER_PRIMARY_FALLBACK_DELAY;
-        assert!(primary.try_adopt(&old, now));
-        assert_eq!(primary.instance, old);
+        assert!(primary.try_adopt(&old_instance, now));
+        assert_eq!(primary.instance, old_instance);
         // The database was moved to a separate server.
-        let other = instance("8 00000001", "1");
-        assert!(primary.try_adopt(&other, now));
+        let unrelated_instance = instance("8 00000001", "1");
+        assert!(primary.try_adopt(&unrelated_instance, now));
     }
 
     #[test]
     fn a_restart_remembers_the_new_primary() {
         let now = Instant::now();
-        let old = instance("7 00000001", "1");
+        let old_instance = instance("7 00000001", "1");
         for (history, is_usable) in [
             ("", true),
             ("7 00000001 1700000000.5 16384", true),
@@ -141,10 +142,14 @@ mod tests {
             ("7 00000002 ", false),
             ("8 00000002 1700000000.5 16384", true),
         ] {
-            let mut primary = Primary::new(old.clone());
+            let mut primary = Primary::new(old_instance.clone());
             primary.resume(history);
-            assert_eq!(primary.instance == old, is_usable, "{history}");
-            assert_eq!(primary.try_adopt(&old, now), is_usable, "{history}");
+            assert_eq!(primary.instance == old_instance, is_usable, "{history}");
+            assert_eq!(
+                primary.try_adopt(&old_instance, now),
+                is_usable,
+                "{history}"
+            );
             // All servers were in recovery at startup.
             let mut primary = Primary::new(Instance::default());
             primary.resume(history);

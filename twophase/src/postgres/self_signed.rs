@@ -25,12 +25,14 @@ pub(super) struct SelfSigned<'a> {
 }
 
 impl<'a> SelfSigned<'a> {
-    /// `None` unless the certificate is its own issuer, and is among `trusted`.
+    /// `None` unless the certificate is its own issuer, and is among `trusted_certificates`.
     pub(super) fn find_trusted(
-        trusted: &[CertificateDer<'_>],
+        trusted_certificates: &[CertificateDer<'_>],
         der: &'a CertificateDer<'a>,
     ) -> Option<Self> {
-        trusted.iter().find(|root| root[..] == der[..])?;
+        trusted_certificates
+            .iter()
+            .find(|root| root[..] == der[..])?;
         let fields = Certificate::from_der(der).ok()?.tbs_certificate;
         (fields.issuer == fields.subject).then_some(Self { der, fields })
     }
@@ -48,15 +50,19 @@ impl<'a> SelfSigned<'a> {
         if now.as_secs() > fields.validity.not_after.to_unix_duration().as_secs() {
             return Err(CertificateError::Expired.into());
         }
-        let malformed = |_| CertificateError::BadEncoding;
-        let purposes = fields.get::<ExtendedKeyUsage>().map_err(malformed)?;
+        let malformed_error = |_| CertificateError::BadEncoding;
+        let purposes = fields.get::<ExtendedKeyUsage>().map_err(malformed_error)?;
         if purposes.is_some_and(|(_, purposes)| !purposes.0.contains(&SERVER_AUTH)) {
             return Err(CertificateError::InvalidPurpose.into());
         }
         let Some(name) = name else {
             return Ok(());
         };
-        if fields.get::<SubjectAltName>().map_err(malformed)?.is_some() {
+        if fields
+            .get::<SubjectAltName>()
+            .map_err(malformed_error)?
+            .is_some()
+        {
             return verify_server_name(&ParsedCertificate::try_from(self.der)?, name);
         }
         let mut attributes = fields.subject.0.iter().flat_map(|part| part.0.iter());

@@ -76,8 +76,9 @@ impl Tls {
 
     fn build_config(&self) -> Result<ClientConfig, ConnectionStringError> {
         // Always name a provider: rustls panics if it has to choose between two.
-        let installed = CryptoProvider::get_default().cloned();
-        let provider = installed.unwrap_or_else(|| Arc::new(crypto::ring::default_provider()));
+        let installed_provider = CryptoProvider::get_default().cloned();
+        let provider =
+            installed_provider.unwrap_or_else(|| Arc::new(crypto::ring::default_provider()));
         let verifier = Verifier {
             roots: match &self.roots {
                 Some(Roots::File(path)) => Some(Arc::new(read_roots(path)?)),
@@ -134,8 +135,9 @@ fn load_client_identity(
 
 /// rustls cannot parse X.509 version 1, which `openssl x509 -req` long produced by default. This can.
 fn public_key(certificate: &[u8]) -> Result<SubjectPublicKeyInfoOwned, CertificateError> {
-    let parsed = Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
-    Ok(parsed.tbs_certificate.subject_public_key_info)
+    let parsed_certificate =
+        Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
+    Ok(parsed_certificate.tbs_certificate.subject_public_key_info)
 }
 
 fn with_remedy(error: Error) -> Error {
@@ -184,17 +186,19 @@ impl ServerCertVerifier for Verifier {
         ) {
             (None, _) => Ok(()),
             (Some(_), Some(certificate)) => certificate.verify(name, now),
-            (Some(roots), None) => ParsedCertificate::try_from(end_entity).and_then(|parsed| {
-                let algorithms = self.algorithms.all;
-                verify_server_cert_signed_by_trust_anchor(
-                    &parsed,
-                    roots,
-                    intermediates,
-                    now,
-                    algorithms,
-                )?;
-                name.map_or(Ok(()), |name| verify_server_name(&parsed, name))
-            }),
+            (Some(roots), None) => {
+                ParsedCertificate::try_from(end_entity).and_then(|parsed_certificate| {
+                    let algorithms = self.algorithms.all;
+                    verify_server_cert_signed_by_trust_anchor(
+                        &parsed_certificate,
+                        roots,
+                        intermediates,
+                        now,
+                        algorithms,
+                    )?;
+                    name.map_or(Ok(()), |name| verify_server_name(&parsed_certificate, name))
+                })
+            }
         };
         result.map_err(with_remedy)?;
         Ok(ServerCertVerified::assertion())

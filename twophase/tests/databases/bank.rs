@@ -204,8 +204,9 @@ impl<P: Database, Q: Database> Bank<P, Q> {
     /// checks them against its balance.
     pub(crate) async fn settled_payments(&self) -> [BTreeMap<String, i64>; 2] {
         wait_until("no orphan holds its locks", async || {
-            let prepared = self.payer.prepared_count().await + self.payee.prepared_count().await;
-            (prepared == 0).then_some(())
+            let prepared_count =
+                self.payer.prepared_count().await + self.payee.prepared_count().await;
+            (prepared_count == 0).then_some(())
         })
         .await;
         [
@@ -216,9 +217,9 @@ impl<P: Database, Q: Database> Bank<P, Q> {
 
     /// Both databases have made these payments, each once.
     pub(crate) async fn assert_payments(&self, payments: &BTreeMap<String, i64>) {
-        let [payer, payee] = self.settled_payments().await;
-        assert_eq!(payer, *payments);
-        assert_eq!(payee, *payments);
+        let [payer_payments, payee_payments] = self.settled_payments().await;
+        assert_eq!(payer_payments, *payments);
+        assert_eq!(payee_payments, *payments);
     }
 
     /// A second payment with the name of an earlier one is not treated as a retry. A payment that
@@ -348,16 +349,16 @@ impl<P: Database, Q: Database> Bank<P, Q> {
             Victim::Server(PAYER),
             Victim::Server(PAYEE),
         ];
-        let (mut kills, mut attempts, mut rng) = ([0; 5], 0, DelayRng::default());
+        let (mut kill_counts, mut attempts, mut rng) = ([0; 5], 0, DelayRng::default());
         let mut payments = Payments::default();
         while let Some((_, receipt)) = payments.next(&self).await {
             attempts += receipt.attempts;
             if payments.finished_count.is_multiple_of(10) {
-                let victim = payments.finished_count / 10 % 5;
+                let victim_index = payments.finished_count / 10 % 5;
                 // At a random moment of the payments that are in flight.
                 sleep(rng.next_delay()).await;
-                kills[victim] += 1;
-                self.kill(victims[victim]);
+                kill_counts[victim_index] += 1;
+                self.kill(victims[victim_index]);
                 self.restart_if_killed().await;
             }
         }
@@ -365,7 +366,12 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         println!(
             "{} payments, asked for {attempts} times; killed: coordinator {}, participants {} and {}, their \
              servers {} and {}; sums conserved, nothing left prepared",
-            payments.finished_count, kills[0], kills[1], kills[2], kills[3], kills[4]
+            payments.finished_count,
+            kill_counts[0],
+            kill_counts[1],
+            kill_counts[2],
+            kill_counts[3],
+            kill_counts[4]
         );
     }
 }
@@ -417,9 +423,9 @@ impl Payments {
             self.started.insert(name.clone(), amount);
             self.in_flight.spawn_blocking(move || (name, pay()));
         }
-        let joined = self.in_flight.join_next().await?.unwrap();
+        let finished_payment = self.in_flight.join_next().await?.unwrap();
         self.finished_count += 1;
-        Some(joined)
+        Some(finished_payment)
     }
 }
 

@@ -13,7 +13,7 @@ use std::{
 /// `bank`.
 pub(crate) fn write(dir: &Path) {
     let owner = fs::metadata(dir).unwrap().uid();
-    let write = |name: &str, pem: String| {
+    let write_file = |name: &str, pem: String| {
         let path = dir.join(name);
         fs::write(&path, pem).unwrap();
         // PostgreSQL rejects a key that others can read.
@@ -29,14 +29,14 @@ pub(crate) fn write(dir: &Path) {
         let mut params = params_for(name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        write(&format!("{name}.pem"), ca.pem());
+        write_file(&format!("{name}.pem"), ca.pem());
         ca
     });
     for (file, name) in [("server", "127.0.0.1"), ("client", "bank")] {
         let key = KeyPair::generate().unwrap();
         let certificate = params_for(name).signed_by(&key, &ca).unwrap();
-        write(&format!("{file}.pem"), certificate.pem());
-        write(&format!("{file}.key"), key.serialize_pem());
+        write_file(&format!("{file}.pem"), certificate.pem());
+        write_file(&format!("{file}.key"), key.serialize_pem());
     }
 }
 

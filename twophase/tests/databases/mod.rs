@@ -60,8 +60,8 @@ pub(crate) fn assert_each_row_names_a_test(section: &str, tests: &[&str]) {
             let cell = row.trim_end_matches(" |").rsplit(" | ").next().unwrap();
             let mut names = cell.split('`').skip(1).step_by(2).peekable();
             assert!(names.peek().is_some(), "no test: {row}");
-            let missing = names.find(|test| !tests.contains(test));
-            assert_eq!(missing, None, "{row}");
+            let missing_test = names.find(|test| !tests.contains(test));
+            assert_eq!(missing_test, None, "{row}");
             row_count += 1;
         }
     }

@@ -73,20 +73,21 @@ impl<R: Resource> Participant<R> {
 
     /// Waits for the resource's next checkpoint request, and returns its state.
     pub(crate) async fn checkpoint_state(&mut self) -> Bytes {
-        let received = tokio::time::timeout(TIMEOUT, async {
+        let state_future = tokio::time::timeout(TIMEOUT, async {
             loop {
                 if let Request::Checkpoint { state } = self.next_raw_request().await {
                     return state;
                 }
             }
         });
-        received.await.expect("it has news")
+        state_future.await.expect("it has news")
     }
 
     /// Whether the resource sends no request for a while.
     pub(crate) async fn is_silent(&mut self) -> bool {
-        let received = tokio::time::timeout(Duration::from_millis(1_500), self.next_request());
-        received.await.is_err()
+        let request_future =
+            tokio::time::timeout(Duration::from_millis(1_500), self.next_request());
+        request_future.await.is_err()
     }
 
     /// Waits until the participant has applied an outcome that it was sent. Returns where that is
@@ -114,7 +115,10 @@ impl<R: Resource> Participant<R> {
     }
 
     pub(crate) async fn prepare(&mut self, sequence: u64, work: &str) -> Vote {
-        let (transaction, work) = (t(sequence), Bytes::copy_from_slice(work.as_bytes()));
+        let (transaction, work) = (
+            transaction_id(sequence),
+            Bytes::copy_from_slice(work.as_bytes()),
+        );
         self.resource.tell(Event::Prepare { transaction, work });
         loop {
             match self.next_request().await {
@@ -137,7 +141,7 @@ impl<R: Resource> Participant<R> {
     }
 }
 
-pub(crate) fn t(sequence: u64) -> Transaction {
+pub(crate) fn transaction_id(sequence: u64) -> Transaction {
     Transaction {
         coordinator: NodeId(1),
         boot: Boot(1),
@@ -148,12 +152,12 @@ pub(crate) fn t(sequence: u64) -> Transaction {
 pub(crate) const YES: Vote = Vote::Yes { redo: Bytes::new() };
 
 pub(crate) fn commit(sequence: u64) -> Event {
-    let (transaction, redo) = (t(sequence), Bytes::new());
+    let (transaction, redo) = (transaction_id(sequence), Bytes::new());
     Event::Commit { transaction, redo }
 }
 
 pub(crate) fn abort(sequence: u64) -> Event {
-    let transaction = t(sequence);
+    let transaction = transaction_id(sequence);
     Event::Abort { transaction }
 }
 

@@ -54,18 +54,18 @@ pub(crate) fn start(
     let fault = Arc::new(Mutex::new(
         Some(fault).filter(|fault| *fault != Fault::None),
     ));
-    let connections = Arc::<AtomicU32>::default();
-    let count = Arc::clone(&connections);
+    let connection_count = Arc::<AtomicU32>::default();
+    let shared_count = Arc::clone(&connection_count);
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
-            count.fetch_add(1, SeqCst);
+            shared_count.fetch_add(1, SeqCst);
             // Without a server the client finds its connection closed.
             if let Ok(server) = UnixStream::connect(&server_path).await {
                 tokio::spawn(serve(client, server, prepare_prefix, Arc::clone(&fault)));
             }
         }
     });
-    connections
+    connection_count
 }
 
 /// Like [`start`], without a fault. Setting the returned value closes the client's side of every
@@ -153,19 +153,19 @@ async fn serve(
     fault: Arc<Mutex<Option<Fault>>>,
 ) {
     let (mut request_buffer, mut response_buffer) = ([0; 8192], [0; 8192]);
-    let translates = *fault.lock().unwrap() == Some(Fault::TranslateWarnings);
-    let recodes = *fault.lock().unwrap() == Some(Fault::ChangeEncoding);
+    let translates_warnings = *fault.lock().unwrap() == Some(Fault::TranslateWarnings);
+    let changes_encoding = *fault.lock().unwrap() == Some(Fault::ChangeEncoding);
     loop {
         tokio::select! {
-            read = client.read(&mut request_buffer) => {
-                let Ok(count @ 1..) = read else { return };
-                if recodes {
-                    replace(&mut request_buffer[..count], ENCODING_REPLACEMENT);
+            read_result = client.read(&mut request_buffer) => {
+                let Ok(read_len @ 1..) = read_result else { return };
+                if changes_encoding {
+                    replace(&mut request_buffer[..read_len], ENCODING_REPLACEMENT);
                 }
-                let request = &request_buffer[..count];
-                let mut words = request.windows(prepare_prefix.len());
-                let is_prepare = words.any(|words| words == prepare_prefix.as_bytes());
-                let fault = fault.lock().unwrap().take_if(|_| is_prepare && !translates && !recodes);
+                let request = &request_buffer[..read_len];
+                let mut windows = request.windows(prepare_prefix.len());
+                let is_prepare = windows.any(|window| window == prepare_prefix.as_bytes());
+                let fault = fault.lock().unwrap().take_if(|_| is_prepare && !translates_warnings && !changes_encoding);
                 if fault == Some(Fault::DropRequest) || server.write_all(request).await.is_err() {
                     return;
                 }
@@ -185,12 +185,12 @@ async fn serve(
                 let _ = server.read(&mut request_buffer).await.unwrap();
                 client.write_all(&response_buffer[..response_len]).await.unwrap();
             }
-            read = server.read(&mut response_buffer) => {
-                let Ok(count @ 1..) = read else { return };
-                if translates {
-                    replace(&mut response_buffer[..count], SEVERITY_REPLACEMENT);
+            read_result = server.read(&mut response_buffer) => {
+                let Ok(read_len @ 1..) = read_result else { return };
+                if translates_warnings {
+                    replace(&mut response_buffer[..read_len], SEVERITY_REPLACEMENT);
                 }
-                if client.write_all(&response_buffer[..count]).await.is_err() {
+                if client.write_all(&response_buffer[..read_len]).await.is_err() {
                     return;
                 }
             }

@@ -17,7 +17,7 @@ use tempfile::TempDir;
 const NOBODY_UID: u32 = 65_534;
 
 fn is_root() -> bool {
-    fs::metadata("/proc/self").is_ok_and(|me| me.uid() == 0)
+    fs::metadata("/proc/self").is_ok_and(|metadata| metadata.uid() == 0)
 }
 
 /// The first of these directories, after those of `PATH`, that has all these programs.
@@ -65,18 +65,21 @@ impl ServerDir {
     }
 
     pub(crate) fn copy(&self, from: &Path, to: &Path) {
-        let mut copy = self.command(Path::new("cp"));
-        copy.arg("-R").arg(from).arg(to);
-        assert!(copy.status().unwrap().success(), "{from:?} is not copied");
+        let mut copy_command = self.command(Path::new("cp"));
+        copy_command.arg("-R").arg(from).arg(to);
+        assert!(
+            copy_command.status().unwrap().success(),
+            "{from:?} is not copied"
+        );
     }
 
     /// Starts a server that writes its log here.
-    pub(crate) fn spawn(&self, mut server: Command) -> ServerProcess {
+    pub(crate) fn spawn(&self, mut command: Command) -> ServerProcess {
         let mut log = fs::OpenOptions::new();
         let log = log.create(true).append(true).open(self.path().join("log"));
         let log = log.unwrap();
-        server.stdout(log.try_clone().unwrap()).stderr(log);
-        ServerProcess(Some(server.spawn().unwrap()))
+        command.stdout(log.try_clone().unwrap()).stderr(log);
+        ServerProcess(Some(command.spawn().unwrap()))
     }
 }
 
@@ -89,12 +92,12 @@ impl Template {
     }
 
     pub(crate) fn get_or_create(&self, make: impl FnOnce() -> ServerDir) -> Arc<ServerDir> {
-        let mut shared = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(shared) = shared.upgrade() {
-            return shared;
+        let mut shared_dir = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(shared_dir) = shared_dir.upgrade() {
+            return shared_dir;
         }
         let directory = Arc::new(make());
-        *shared = Arc::downgrade(&directory);
+        *shared_dir = Arc::downgrade(&directory);
         directory
     }
 }

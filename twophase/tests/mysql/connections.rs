@@ -3,7 +3,8 @@
 use crate::{
     databases::{bank::Database as _, proxy},
     participant::{
-        Participant, YES, commit, insert_sql, rejection_reason, settings, start_server, t,
+        Participant, YES, commit, insert_sql, rejection_reason, settings, start_server,
+        transaction_id,
     },
 };
 use consensus_core::{
@@ -16,7 +17,7 @@ use std::{ops::Range, time::Duration};
 /// Prepares the transactions concurrently, so that each has its own connection.
 async fn prepare_concurrently(participant: &mut Participant, sequences: Range<u64>) {
     for sequence in sequences.clone() {
-        let (transaction, work) = (t(sequence), insert_sql(sequence).into());
+        let (transaction, work) = (transaction_id(sequence), insert_sql(sequence).into());
         let event = Event::Prepare { transaction, work };
         participant.resource.tell(event);
     }

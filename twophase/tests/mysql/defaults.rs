@@ -2,7 +2,9 @@
 
 use crate::{
     databases::wait_until,
-    participant::{Participant, YES, commit, insert_sql, settings, start_server_with, t},
+    participant::{
+        Participant, YES, commit, insert_sql, settings, start_server_with, transaction_id,
+    },
 };
 use mysql_async::{OptsBuilder, prelude::Queryable as _};
 use std::time::Duration;
@@ -32,7 +34,7 @@ pub(crate) async fn work_that_waits_for_a_row_commits_whatever_the_defaults() {
     for sequence in 1..=3 {
         let lock_row_sql = "BEGIN; UPDATE t SET value = value + 10 WHERE id = 1";
         holder.query_drop(lock_row_sql).await.unwrap();
-        let release = async {
+        let release_lock = async {
             wait_until("the work waits for the row", async || {
                 let row: Option<(String, u64)> = holder.query_first(lock_waits_sql).await.unwrap();
                 row.filter(|(_, count)| *count > 0)
@@ -40,7 +42,7 @@ pub(crate) async fn work_that_waits_for_a_row_commits_whatever_the_defaults() {
             .await;
             holder.query_drop("COMMIT NO RELEASE").await.unwrap();
         };
-        let (vote, ()) = tokio::join!(participant.prepare(sequence, work), release);
+        let (vote, ()) = tokio::join!(participant.prepare(sequence, work), release_lock);
         assert_eq!(vote, YES);
         participant.apply_outcome(commit(sequence)).await;
     }
@@ -63,7 +65,7 @@ pub(crate) async fn a_null_in_the_outcome_table_blocks_no_recovery() {
     assert_eq!(participant.prepare(1, &insert_sql(1)).await, YES);
     drop(participant);
     let mut participant = Participant::start(uncached_opts()).await;
-    assert_eq!(participant.found_prepared().await, [t(1)]);
+    assert_eq!(participant.found_prepared().await, [transaction_id(1)]);
     participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query_number("SELECT id FROM t").await, 1);
 }

@@ -57,7 +57,7 @@ macro_rules! tests {
 /// Tests that need both a MySQL and a PostgreSQL server.
 macro_rules! payments {
     ($($test:ident),* $(,)?) => {
-        const PAYMENTS: &[&str] = &[$(stringify!($test)),*];
+        const PAYMENT_TESTS: &[&str] = &[$(stringify!($test)),*];
     $(
         #[cfg(all(feature = "mysql", feature = "postgres"))]
         #[tokio::test(flavor = "multi_thread")]
@@ -122,5 +122,5 @@ tests! {
 
 #[test]
 fn each_row_of_the_docs_has_its_test() {
-    databases::assert_each_row_names_a_test("MariaDB and MySQL", &[TESTS, PAYMENTS].concat());
+    databases::assert_each_row_names_a_test("MariaDB and MySQL", &[TESTS, PAYMENT_TESTS].concat());
 }

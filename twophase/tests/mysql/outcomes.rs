@@ -8,7 +8,7 @@ use crate::{
     },
     participant::{
         Participant, YES, abort, commit, insert_sql, rejection_reason, settings, start_server,
-        start_server_with, t, via_proxy,
+        start_server_with, transaction_id, via_proxy,
     },
     servers::Server,
 };
@@ -65,7 +65,7 @@ pub(crate) async fn a_commit_without_its_row_is_not_done() {
         server.kill();
         server.restart().await;
     }
-    participant.wait_until_applied(t(1)).await;
+    participant.wait_until_applied(transaction_id(1)).await;
     assert_eq!(server.query_number("SELECT count(*) FROM t").await, 1);
 }
 
@@ -75,8 +75,8 @@ pub(crate) async fn a_backup_that_locks_all_tables_delays_outcomes() {
     let mut participant = Participant::start(server.opts()).await;
     assert_eq!(participant.found_prepared().await, []);
     assert_eq!(participant.prepare(1, &insert_sql(1)).await, YES);
-    let mut backup = server.connection().await;
-    backup
+    let mut backup_connection = server.connection().await;
+    backup_connection
         .query_drop("FLUSH TABLES WITH READ LOCK")
         .await
         .unwrap();
@@ -87,8 +87,8 @@ pub(crate) async fn a_backup_that_locks_all_tables_delays_outcomes() {
         "{failure}"
     );
     assert_eq!(server.prepared_count().await, 1);
-    backup.query_drop("UNLOCK TABLES").await.unwrap();
-    participant.wait_until_applied(t(1)).await;
+    backup_connection.query_drop("UNLOCK TABLES").await.unwrap();
+    participant.wait_until_applied(transaction_id(1)).await;
     assert_eq!(server.query_number("SELECT count(*) FROM t").await, 1);
 }
 
@@ -160,7 +160,7 @@ pub(crate) async fn an_old_primary_is_noticed_and_not_used() {
     assert!(participant.is_silent().await);
     assert_eq!(server.prepared_count().await, 1);
     server.execute_as_root("SET GLOBAL read_only = 0").await;
-    participant.wait_until_applied(t(2)).await;
+    participant.wait_until_applied(transaction_id(2)).await;
     assert_eq!(server.query_number("SELECT count(*) FROM t").await, 2);
 }
 
@@ -192,11 +192,11 @@ pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
-    let (mut attempts, mut committed) = (0, BTreeSet::new());
+    let (mut attempts, mut committed_transactions) = (0, BTreeSet::new());
     wait_until("a payment reaches the new primary", async || {
         for _ in 0..20 {
             attempts += 1;
-            let (transaction, work) = (t(attempts), insert_sql(attempts).into());
+            let (transaction, work) = (transaction_id(attempts), insert_sql(attempts).into());
             let event = Event::Prepare { transaction, work };
             participant.resource.tell(event);
             let vote = loop {
@@ -207,7 +207,7 @@ pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
             };
             if vote == YES {
                 participant.resource.tell(commit(attempts));
-                committed.insert(transaction);
+                committed_transactions.insert(transaction);
             }
         }
         if attempts == 20 {
@@ -219,12 +219,15 @@ pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
     // Each transaction is either in the database or listed as unsettled.
     let watch = participant.resource.watch();
     wait_until("nothing is forgotten", async || {
-        let present = new_primary.query("SELECT id FROM t").await;
-        let present = present.iter().map(|id| t(id.parse().unwrap()));
-        let reported = watch.unsettled();
-        let reported = reported.iter().map(|entry| entry.transaction);
-        let accounted_for: BTreeSet<_> = present.chain(reported).collect();
-        (accounted_for == committed).then_some(())
+        let present_transactions = new_primary.query("SELECT id FROM t").await;
+        let present_transactions = present_transactions
+            .iter()
+            .map(|id| transaction_id(id.parse().unwrap()));
+        let unsettled_transactions = watch.unsettled();
+        let unsettled_transactions = unsettled_transactions.iter().map(|entry| entry.transaction);
+        let accounted_for: BTreeSet<_> =
+            present_transactions.chain(unsettled_transactions).collect();
+        (accounted_for == committed_transactions).then_some(())
     })
     .await;
 }
@@ -246,14 +249,14 @@ pub(crate) async fn an_outcome_goes_to_the_new_primary() {
 
     // Create the marker table on the new server, as replication would.
     drop(Participant::start(new_primary.opts()).await);
-    let prepared: Vec<(i64, i64, i64, String)> = old_primary
+    let prepared_rows: Vec<(i64, i64, i64, String)> = old_primary
         .connection()
         .await
         .query("XA RECOVER")
         .await
         .unwrap();
-    let name = &prepared[0].3;
-    let mut replication = new_primary.connection().await;
+    let name = &prepared_rows[0].3;
+    let mut replication_connection = new_primary.connection().await;
     for sql in [
         format!("XA START '{name}'"),
         insert_sql(1),
@@ -261,17 +264,17 @@ pub(crate) async fn an_outcome_goes_to_the_new_primary() {
         format!("XA END '{name}'"),
         format!("XA PREPARE '{name}'"),
     ] {
-        replication.query_drop(sql).await.unwrap();
+        replication_connection.query_drop(sql).await.unwrap();
     }
-    replication.disconnect().await.unwrap();
+    replication_connection.disconnect().await.unwrap();
     switch_over(&old_primary, &new_primary, &link).await;
     // Wait until the participant's connections are idle.
     assert!(participant.is_silent().await);
     participant.apply_outcome(commit(1)).await;
     assert_eq!(new_primary.query_number("SELECT count(*) FROM t").await, 1);
     assert_eq!(old_primary.query_number("SELECT count(*) FROM t").await, 0);
-    for mut other in other_connections {
-        let response = other.query_drop("SELECT 1").await;
+    for mut other_connection in other_connections {
+        let response = other_connection.query_drop("SELECT 1").await;
         response.expect("nobody has ended it");
     }
 }
@@ -309,12 +312,12 @@ pub(crate) async fn a_restored_dump_is_noticed() {
         operator.query_drop(restore_sql).await.unwrap();
     }
     wait_until("the second is listed", async || {
-        let reported = participant.resource.watch().unsettled();
-        let reported: Vec<_> = reported
+        let unsettled_entries = participant.resource.watch().unsettled();
+        let unsettled_entries: Vec<_> = unsettled_entries
             .iter()
             .map(|entry| (entry.transaction, entry.why))
             .collect();
-        (reported == [(t(2), Discrepancy::Lost)]).then_some(())
+        (unsettled_entries == [(transaction_id(2), Discrepancy::Lost)]).then_some(())
     })
     .await;
 }
@@ -322,15 +325,15 @@ pub(crate) async fn a_restored_dump_is_noticed() {
 /// The server limits the rows of a query without its own limit, so further rows would seem to be
 /// missing. SHOW cannot set a limit.
 pub(crate) async fn a_limit_for_queries_hides_no_commit() {
-    const LIMIT: u64 = 1;
+    const ROW_LIMIT: u64 = 1;
     let mut server = start_server().await;
-    let set_limit_sql = format!("SET sql_select_limit = {LIMIT}");
+    let set_limit_sql = format!("SET sql_select_limit = {ROW_LIMIT}");
     let opts = OptsBuilder::from_opts(server.opts()).setup(vec![set_limit_sql]);
     let mut settings = settings(opts.into());
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
-    for sequence in 1..=LIMIT + 2 {
+    for sequence in 1..=ROW_LIMIT + 2 {
         assert_eq!(
             participant.prepare(sequence, &insert_sql(sequence)).await,
             YES
@@ -380,7 +383,7 @@ pub(crate) async fn a_lost_machine_holds_nothing_for_long() {
         (server.query_number("SELECT count(*) FROM t").await == 1).then_some(())
     })
     .await;
-    participant.wait_until_applied(t(1)).await;
+    participant.wait_until_applied(transaction_id(1)).await;
 }
 
 /// An operator has finished prepared transactions in the database, contrary to their outcome.
@@ -397,8 +400,8 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
     // While the participant runs, its connections hold their prepared transactions.
     drop(participant);
     let mut operator = server.connection().await;
-    let prepared: Vec<(i64, i64, i64, String)> = operator.query("XA RECOVER").await.unwrap();
-    for (.., name) in prepared {
+    let prepared_rows: Vec<(i64, i64, i64, String)> = operator.query("XA RECOVER").await.unwrap();
+    for (.., name) in prepared_rows {
         let verb = match name.ends_with(":1") {
             true => "ROLLBACK",
             false => "COMMIT",
@@ -413,7 +416,7 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
     assert_eq!(participant.found_prepared().await, []);
     // The events that the protocol delivers after a restart, for every transaction that it voted
     // for.
-    for transaction in [t(1), t(2)] {
+    for transaction in [transaction_id(1), transaction_id(2)] {
         let redo = Bytes::from_static(b"row");
         participant
             .resource
@@ -424,15 +427,17 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
         (abort(2), Discrepancy::Committed, Outcome::Abort),
     ] {
         participant.resource.tell(event);
-        let reported = wait_for_unsettled(&participant).await;
-        assert_eq!(reported.why, discrepancy);
+        let unsettled_entry = wait_for_unsettled(&participant).await;
+        assert_eq!(unsettled_entry.why, discrepancy);
         assert!(
             participant
                 .resource
                 .watch()
-                .settle(reported.transaction, outcome)
+                .settle(unsettled_entry.transaction, outcome)
         );
-        participant.wait_until_applied(reported.transaction).await;
+        participant
+            .wait_until_applied(unsettled_entry.transaction)
+            .await;
         assert_eq!(participant.resource.watch().unsettled(), []);
     }
 }
@@ -469,16 +474,16 @@ pub(crate) async fn a_server_killed_among_transactions_keeps_every_guarantee() {
     settings.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
-    let (mut last_sequence, mut yes_votes, mut expected) = (0, 0, Vec::new());
+    let (mut last_sequence, mut yes_votes, mut expected_ids) = (0, 0, Vec::new());
     for round in 1..=6 {
-        let kill_at = yes_votes + 5 * round;
+        let kill_at_yes_votes = yes_votes + 5 * round;
         let round_end = last_sequence + 60;
         let mut in_flight = 0;
         while last_sequence < round_end || in_flight > 0 {
             while in_flight < 8 && last_sequence < round_end {
                 last_sequence += 1;
                 let work = insert_sql(last_sequence).into();
-                let transaction = t(last_sequence);
+                let transaction = transaction_id(last_sequence);
                 participant
                     .resource
                     .tell(Event::Prepare { transaction, work });
@@ -490,12 +495,12 @@ pub(crate) async fn a_server_killed_among_transactions_keeps_every_guarantee() {
                     let event = match transaction.sequence % 3 {
                         0 => abort(transaction.sequence),
                         _ => {
-                            expected.push(transaction.sequence);
+                            expected_ids.push(transaction.sequence);
                             commit(transaction.sequence)
                         }
                     };
                     participant.resource.tell(event);
-                    if yes_votes == kill_at {
+                    if yes_votes == kill_at_yes_votes {
                         server.kill();
                         server.restart().await;
                     }
@@ -505,9 +510,12 @@ pub(crate) async fn a_server_killed_among_transactions_keeps_every_guarantee() {
             }
         }
     }
-    expected.sort_unstable();
-    let expected: Vec<_> = expected.iter().map(u64::to_string).collect();
-    assert_eq!(server.query("SELECT id FROM t ORDER BY id").await, expected);
+    expected_ids.sort_unstable();
+    let expected_ids: Vec<_> = expected_ids.iter().map(u64::to_string).collect();
+    assert_eq!(
+        server.query("SELECT id FROM t ORDER BY id").await,
+        expected_ids
+    );
     // A rollback is not forced to disk: the last ones are prepared again, and found at the next start.
     drop(participant);
     let mut participant = Participant::start(server.opts()).await;

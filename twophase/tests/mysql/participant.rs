@@ -12,7 +12,7 @@ use consensus_core::{ClusterId, NodeId};
 use mysql_async::{Conn, Opts, OptsBuilder, prelude::Queryable as _};
 use twophase::mysql::{Mysql, Perform, Refusal, Settings};
 
-pub(crate) use participant::{YES, abort, commit, rejection_reason, t};
+pub(crate) use participant::{YES, abort, commit, rejection_reason, transaction_id};
 
 pub(crate) type Participant = participant::Participant<Mysql>;
 

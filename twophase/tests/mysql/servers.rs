@@ -40,8 +40,8 @@ fn template() -> Arc<ServerDir> {
     static TEMPLATE: Template = Template::new();
     TEMPLATE.get_or_create(|| {
         let directory = ServerDir::new("maria");
-        let (server, install_program) = programs().expect("looked for before");
-        let mut command = directory.command(install_program.as_ref().unwrap_or(&server));
+        let (server_program, install_program) = programs().expect("looked for before");
+        let mut command = directory.command(install_program.as_ref().unwrap_or(&server_program));
         command.arg("--no-defaults");
         match install_program {
             Some(_) => command.args([
@@ -110,39 +110,39 @@ impl Server {
     }
 
     fn command(&self) -> Command {
-        let (server, install_program) = programs().expect("looked for before");
-        let mut server = self.directory.command(&server);
-        server.arg("--no-defaults");
+        let (server_program, install_program) = programs().expect("looked for before");
+        let mut command = self.directory.command(&server_program);
+        command.arg("--no-defaults");
         if let Some(port) = self.tls_port {
-            server.args(["--bind-address=127.0.0.1", "--skip-name-resolve"]);
-            server.arg(format!("--port={port}"));
+            command.args(["--bind-address=127.0.0.1", "--skip-name-resolve"]);
+            command.arg(format!("--port={port}"));
             for (option, file) in [
                 ("ca", "ca.pem"),
                 ("cert", "server.pem"),
                 ("key", "server.key"),
             ] {
-                server.arg(format!(
+                command.arg(format!(
                     "--ssl-{option}={}",
                     self.directory.path().join(file).display()
                 ));
             }
         } else {
-            server.arg("--skip-networking");
+            command.arg("--skip-networking");
         }
-        server.arg("--innodb-buffer-pool-size=8M");
+        command.arg("--innodb-buffer-pool-size=8M");
         match install_program {
-            Some(_) => server.arg("--innodb-log-file-size=4M"),
-            None => server.args(["--innodb-redo-log-capacity=8M", "--mysqlx=OFF"]),
+            Some(_) => command.arg("--innodb-log-file-size=4M"),
+            None => command.args(["--innodb-redo-log-capacity=8M", "--mysqlx=OFF"]),
         };
         for (option, path) in [
             ("datadir", self.directory.data_dir()),
             ("socket", self.socket()),
             ("pid-file", self.directory.path().join("pid")),
         ] {
-            server.arg(format!("--{option}={}", path.display()));
+            command.arg(format!("--{option}={}", path.display()));
         }
-        server.args(&self.options);
-        server
+        command.args(&self.options);
+        command
     }
 
     /// The URL of its database for this role, in the form that the example takes.
@@ -177,8 +177,8 @@ impl Server {
     /// Lets a role list prepared transactions, which is a separate privilege in MySQL.
     pub(crate) async fn grant_xa_recover(&self, role: &str) {
         if is_mysql() {
-            let grant = format!("GRANT XA_RECOVER_ADMIN ON *.* TO {role}@localhost");
-            self.execute_as_root(&grant).await;
+            let grant_sql = format!("GRANT XA_RECOVER_ADMIN ON *.* TO {role}@localhost");
+            self.execute_as_root(&grant_sql).await;
         }
     }
 

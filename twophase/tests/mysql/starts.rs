@@ -5,7 +5,7 @@ use crate::{
     databases::{bank::Database as _, wait_until},
     participant::{
         Participant, SqlWork, YES, abort, commit, insert_sql, rejection_reason, settings,
-        start_server, t,
+        start_server, transaction_id,
     },
     servers::is_mysql,
 };
@@ -86,7 +86,7 @@ pub(crate) async fn a_table_without_transactions_stops_new_work() {
     // A prepared transaction is not kept waiting, not even by a restart.
     drop(participant);
     let mut participant = Participant::start_with(settings).await;
-    assert_eq!(participant.found_prepared().await, [t(1)]);
+    assert_eq!(participant.found_prepared().await, [transaction_id(1)]);
     sequence += 1;
     let rejection = rejection_reason(participant.prepare(sequence, &insert_sql(sequence)).await);
     assert!(
@@ -141,20 +141,27 @@ pub(crate) async fn a_role_is_told_its_missing_privileges() {
     }
     server.grant_xa_recover("clerk").await;
     let rejection = Mysql::start(settings(clerk_options.clone()), SqlWork).await;
-    let Err(MysqlError::NoMarkers { why, make }) = rejection else {
+    let Err(MysqlError::NoMarkers {
+        why: server_message,
+        make: create_table_sql,
+    }) = rejection
+    else {
         panic!("{rejection:?}");
     };
-    assert!(why.starts_with("1142 (42000): "), "{why}");
+    assert!(
+        server_message.starts_with("1142 (42000): "),
+        "{server_message}"
+    );
     let mut administrator = server.connection().await;
-    administrator.query_drop(make).await.unwrap();
+    administrator.query_drop(create_table_sql).await.unwrap();
 
     let mut participant = Participant::start(clerk_options).await;
     assert_eq!(participant.found_prepared().await, []);
     assert_eq!(participant.prepare(1, &insert_sql(1)).await, YES);
     participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query_number("SELECT count(*) FROM t").await, 1);
-    let no_database = Opts::from_url(&server.url_as("root", "")).unwrap();
-    let rejection = Mysql::start(settings(no_database), SqlWork).await;
+    let opts_without_database = Opts::from_url(&server.url_as("root", "")).unwrap();
+    let rejection = Mysql::start(settings(opts_without_database), SqlWork).await;
     assert!(
         matches!(rejection, Err(MysqlError::NoDatabase)),
         "{rejection:?}"
@@ -187,24 +194,27 @@ pub(crate) async fn a_start_reports_its_prepared_transactions_and_leaves_others_
     server.restart().await;
 
     let mut participant = Participant::start(server.opts()).await;
-    let mut discovered = participant.found_prepared().await;
-    discovered.sort_unstable();
-    assert_eq!(discovered, [t(1), t(2), t(3)]);
+    let mut prepared_transactions = participant.found_prepared().await;
+    prepared_transactions.sort_unstable();
+    assert_eq!(
+        prepared_transactions,
+        [transaction_id(1), transaction_id(2), transaction_id(3)]
+    );
     participant.apply_outcome(commit(1)).await;
     participant.apply_outcome(abort(2)).await;
-    let prepared = participant.resource.watch().prepared().await.unwrap();
-    let prepared: Vec<_> = prepared
+    let prepared_transactions = participant.resource.watch().prepared().await.unwrap();
+    let prepared_transactions: Vec<_> = prepared_transactions
         .iter()
-        .map(|prepared| prepared.transaction)
+        .map(|entry| entry.transaction)
         .collect();
-    assert_eq!(prepared, [t(3)]);
+    assert_eq!(prepared_transactions, [transaction_id(3)]);
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
     assert_eq!(server.prepared_count().await, 2);
     // An outcome that arrives while the server is down is applied after its restart.
     server.kill();
     participant.resource.tell(commit(3));
     server.restart().await;
-    participant.wait_until_applied(t(3)).await;
+    participant.wait_until_applied(transaction_id(3)).await;
     assert_eq!(
         server.query("SELECT id FROM t ORDER BY 1").await,
         ["1", "3"]
@@ -249,21 +259,27 @@ pub(crate) async fn two_participants_share_a_database() {
 /// the first is running.
 pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
     let server = start_server().await;
-    let mut first = Participant::start(server.opts()).await;
+    let mut first_participant = Participant::start(server.opts()).await;
     let mut settings = settings(server.opts());
     settings.sweep = Duration::from_millis(50);
-    let mut second = Participant::start_with(settings).await;
+    let mut second_participant = Participant::start_with(settings).await;
     assert_eq!(
-        (first.found_prepared().await, second.found_prepared().await),
+        (
+            first_participant.found_prepared().await,
+            second_participant.found_prepared().await
+        ),
         (vec![], vec![])
     );
-    assert_eq!(first.prepare(1, &insert_sql(1)).await, YES);
-    let rejection = rejection_reason(second.prepare(2, &insert_sql(2)).await);
+    assert_eq!(first_participant.prepare(1, &insert_sql(1)).await, YES);
+    let rejection = rejection_reason(second_participant.prepare(2, &insert_sql(2)).await);
     assert!(rejection.contains("node 2 of this cluster"), "{rejection}");
-    assert!(second.is_silent().await);
+    assert!(second_participant.is_silent().await);
     // The second participant takes over the name, as it would after a restart.
-    drop(first);
-    assert_eq!(second.found_prepared().await, [t(1)]);
-    second.apply_outcome(commit(1)).await;
+    drop(first_participant);
+    assert_eq!(
+        second_participant.found_prepared().await,
+        [transaction_id(1)]
+    );
+    second_participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 }

@@ -6,8 +6,8 @@ use crate::{
 };
 
 async fn start_bank() -> Bank<postgres_servers::Server, servers::Server> {
-    let maria = servers::Server::start(&["--log-bin=log", "--sync-binlog=1"]).await;
-    Bank::open(postgres_servers::Server::start(64).await, maria)
+    let mysql_server = servers::Server::start(&["--log-bin=log", "--sync-binlog=1"]).await;
+    Bank::open(postgres_servers::Server::start(64).await, mysql_server)
 }
 
 /// Both servers reject the example's connections without TLS.

@@ -3,8 +3,8 @@
 use crate::{
     databases::{bank::Database as _, proxy::Fault},
     participant::{
-        Participant, YES, abort, commit, insert_sql, rejection_reason, settings, start_server, t,
-        via_proxy,
+        Participant, YES, abort, commit, insert_sql, rejection_reason, settings, start_server,
+        transaction_id, via_proxy,
     },
     servers::is_mysql,
 };
@@ -23,12 +23,12 @@ pub(crate) async fn work_is_voted_as_it_ends() {
     assert_eq!(participant.found_prepared().await, []);
 
     assert_eq!(participant.prepare(1, &insert_sql(1)).await, YES);
-    let prepared = participant.resource.watch().prepared().await.unwrap();
-    let prepared: Vec<_> = prepared
+    let prepared_transactions = participant.resource.watch().prepared().await.unwrap();
+    let prepared_transactions: Vec<_> = prepared_transactions
         .iter()
-        .map(|prepared| prepared.transaction)
+        .map(|entry| entry.transaction)
         .collect();
-    assert_eq!(prepared, [t(1)]);
+    assert_eq!(prepared_transactions, [transaction_id(1)]);
     participant.apply_outcome(commit(1)).await;
     participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query_number("SELECT count(*) FROM t").await, 1);
@@ -228,7 +228,10 @@ pub(crate) async fn work_that_is_given_up_is_stopped() {
     let mut participant = Participant::start(server.opts()).await;
     assert_eq!(participant.found_prepared().await, []);
     let update_sql = "UPDATE t SET value = 1 WHERE id = 1";
-    let (transaction, work) = (t(1), format!("{update_sql}; SELECT SLEEP(9)").into());
+    let (transaction, work) = (
+        transaction_id(1),
+        format!("{update_sql}; SELECT SLEEP(9)").into(),
+    );
     participant
         .resource
         .tell(Event::Prepare { transaction, work });
@@ -242,7 +245,7 @@ pub(crate) async fn work_that_is_given_up_is_stopped() {
         panic!("it has not voted");
     };
     assert_eq!(rejection_reason(vote), "given up");
-    participant.wait_until_applied(t(1)).await;
+    participant.wait_until_applied(transaction_id(1)).await;
     assert_eq!(participant.prepare(2, update_sql).await, YES);
     participant.apply_outcome(commit(2)).await;
 }

@@ -2,7 +2,9 @@
 
 use crate::{
     databases::{TIMEOUT, bank::Database as _, proxy::Fault, wait_until},
-    participant::{Participant, SqlWork, YES, abort, commit, rejection_reason, t, via_proxy},
+    participant::{
+        Participant, SqlWork, YES, abort, commit, rejection_reason, transaction_id, via_proxy,
+    },
     servers::Server,
 };
 use consensus_core::{ClusterId, contract::atomic_commit::Event, service::external::Resource as _};
@@ -54,7 +56,7 @@ pub(crate) async fn stricter_defaults_apply_to_the_work_and_block_no_recovery() 
     server.process_mut().stop_with_signal("-QUIT");
     server.restart().await;
     let mut participant = Participant::start(server.config()).await;
-    assert_eq!(participant.found_prepared().await, [t(1)]);
+    assert_eq!(participant.found_prepared().await, [transaction_id(1)]);
     participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 }
@@ -83,14 +85,14 @@ pub(crate) async fn logins_with_a_default_role_survive_lost_connections_and_a_ro
     let mut settings = Settings::new(config, ClusterId(7));
     settings.statement_timeout = TIMEOUT * 10;
     let mut participant = Participant::start_with(settings).await;
-    assert_eq!(participant.found_prepared().await, [t(1)]);
+    assert_eq!(participant.found_prepared().await, [transaction_id(1)]);
     server.process_mut().stop_with_signal("-INT");
     server.restart().await;
     participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 
     // Aborting running work terminates its backend.
-    let (transaction, work) = (t(2), "SELECT pg_sleep(1000)".into());
+    let (transaction, work) = (transaction_id(2), "SELECT pg_sleep(1000)".into());
     participant
         .resource
         .tell(Event::Prepare { transaction, work });

@@ -13,7 +13,7 @@ use crate::{
         wait_until,
     },
     outages::send_prepare,
-    participant::{Participant, YES, commit, rejection_reason, t},
+    participant::{Participant, YES, commit, rejection_reason, transaction_id},
     servers::Server,
 };
 use consensus_core::{
@@ -111,14 +111,14 @@ impl Database for ServerPair {
 
 impl Bank<ServerPair, ServerPair> {
     /// Injects one of ten faults, and returns its kind.
-    async fn inject_fault(&mut self, fault: usize) -> &'static str {
-        let (victim, name) = match fault % 10 {
+    async fn inject_fault(&mut self, fault_number: usize) -> &'static str {
+        let (victim, fault_kind) = match fault_number % 10 {
             0 => (Victim::Node(COORDINATOR), "coordinator"),
             2 | 3 => (Victim::Node(PAYER), "participants"),
             5 | 6 => (Victim::Node(PAYEE), "participants"),
             4 => (Victim::Server(PAYER), "servers"),
             1 | 7 | 9 => (Victim::Server(PAYEE), "servers"),
-            _ if (fault / 10).is_multiple_of(2) => {
+            _ if (fault_number / 10).is_multiple_of(2) => {
                 self.payer.fail_over().await;
                 return "synchronous failovers";
             }
@@ -129,7 +129,7 @@ impl Bank<ServerPair, ServerPair> {
         };
         self.kill(victim);
         self.restart_if_killed().await;
-        name
+        fault_kind
     }
 
     /// The transactions that a participant is in doubt about. Only an operator can end one that
@@ -166,7 +166,10 @@ pub(crate) async fn of_several_servers_the_primary_is_used() {
         let read_only_sql = "ALTER DATABASE postgres SET default_transaction_read_only = on";
         pair.query(read_only_sql).await;
         let mut participant = Participant::start(config.clone()).await;
-        assert_eq!(participant.found_prepared().await, [t(1), t(2)]);
+        assert_eq!(
+            participant.found_prepared().await,
+            [transaction_id(1), transaction_id(2)]
+        );
         participant.apply_outcome(commit(1)).await;
         drop(participant);
         pair.primary.kill();
@@ -176,7 +179,7 @@ pub(crate) async fn of_several_servers_the_primary_is_used() {
         let failure = participant.resource.watch().failure().unwrap();
         assert!(failure.contains("in recovery"), "{failure}");
         pair.standby.query("SELECT pg_promote()").await;
-        participant.wait_until_applied(t(2)).await;
+        participant.wait_until_applied(transaction_id(2)).await;
         assert_eq!(pair.standby.query_number("SELECT count(*) FROM t").await, 2);
     }
 }
@@ -195,17 +198,17 @@ pub(crate) async fn a_primary_that_connects_slowly_is_waited_for() {
         server_path,
         statement_timeout / 3,
     );
-    let vote = async |cluster: ClusterId, config: Config| {
+    let get_vote = async |cluster: ClusterId, config: Config| {
         let mut settings = Settings::new(config, cluster);
         settings.statement_timeout = statement_timeout;
         let mut participant = Participant::start_with(settings).await;
         participant.found_prepared().await;
         participant.prepare(1, INSERT).await
     };
-    let standby = pair.standby.socket_dir();
+    let standby_dir = pair.standby.socket_dir();
     let votes = tokio::join!(
-        vote(ClusterId(7), config_of([standby, &slow_proxy_dir])),
-        vote(ClusterId(8), config_of([&slow_proxy_dir, standby])),
+        get_vote(ClusterId(7), config_of([standby_dir, &slow_proxy_dir])),
+        get_vote(ClusterId(8), config_of([&slow_proxy_dir, standby_dir])),
     );
     assert_eq!(votes, (YES, YES));
 }
@@ -327,11 +330,12 @@ async fn assert_starts_with_one_unresponsive_host(backlog: u32) {
     silent_socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let silent_socket = silent_socket.listen(backlog).unwrap();
     let address = silent_socket.local_addr().unwrap();
-    let mut queue = Vec::new();
+    let mut queued_connections = Vec::new();
     while backlog == 1
-        && let Ok(queued) = timeout(Duration::from_millis(500), TcpStream::connect(address)).await
+        && let Ok(connect_result) =
+            timeout(Duration::from_millis(500), TcpStream::connect(address)).await
     {
-        queue.push(queued.unwrap());
+        queued_connections.push(connect_result.unwrap());
     }
     let config = format!(
         "host={},127.0.0.1 port=5432,{} user=bank dbname=postgres",
@@ -459,12 +463,12 @@ pub(crate) async fn fail_overs_lose_nothing_that_is_not_listed() {
         if payments.finished_count.is_multiple_of(10) {
             let round = payments.finished_count / 10 - 1;
             // A short run begins with the failovers.
-            let fault = match payments.count {
+            let fault_number = match payments.count {
                 ..100 => [8, 18, 0, 1, 3, 4][round % 6],
                 _ => round,
             };
             *fault_counts
-                .entry(bank.inject_fault(fault).await)
+                .entry(bank.inject_fault(fault_number).await)
                 .or_insert(0) += 1;
         }
     }

@@ -2,7 +2,7 @@
 
 use crate::{
     databases::{bank::Database as _, wait_until},
-    participant::{Participant, YES, abort, commit, t},
+    participant::{Participant, YES, abort, commit, transaction_id},
     servers::Server,
 };
 use bytes::Bytes;
@@ -21,9 +21,11 @@ use twophase::{
 const INSERT: &str = "INSERT INTO t VALUES (1)";
 
 fn discrepancies(participant: &Participant) -> Vec<(Transaction, Discrepancy)> {
-    let reported = participant.resource.watch().unsettled();
-    let reported = reported.iter().map(|entry| (entry.transaction, entry.why));
-    reported.collect()
+    let unsettled_entries = participant.resource.watch().unsettled();
+    let unsettled_entries = unsettled_entries
+        .iter()
+        .map(|entry| (entry.transaction, entry.why));
+    unsettled_entries.collect()
 }
 
 /// Waits for a survey that began after this call, which finds the transactions prepared so far.
@@ -32,7 +34,10 @@ async fn wait_for_survey(server: &Server, participant: &mut Participant, sequenc
     let prepare_sql =
         format!("SET ROLE app; BEGIN; INSERT INTO t VALUES (9); PREPARE TRANSACTION '{name}'");
     server.query(&prepare_sql).await;
-    assert_eq!(participant.found_prepared().await, [t(sequence)]);
+    assert_eq!(
+        participant.found_prepared().await,
+        [transaction_id(sequence)]
+    );
     participant.apply_outcome(abort(sequence)).await;
 }
 
@@ -93,7 +98,7 @@ pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
     let server = server_with_role().await;
     for (lost_sequence, forgotten, discrepancy) in [
         (10_000, vec![], Discrepancy::Lost),
-        (20_000, vec![t(1)], Discrepancy::LostAndOlder),
+        (20_000, vec![transaction_id(1)], Discrepancy::LostAndOlder),
     ] {
         let mut participant = Participant::start_with(settings(&server, "bank")).await;
         participant.found_prepared().await;
@@ -101,7 +106,9 @@ pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
         let saved = Saved::Commits {
             // The history of a different server.
             history: format!("9{}", checkpointed_history(&mut participant)),
-            order: (lost_sequence..=last_sequence).map(t).collect(),
+            order: (lost_sequence..=last_sequence)
+                .map(transaction_id)
+                .collect(),
             forgotten,
         };
         let insert_markers_sql = format!(
@@ -110,7 +117,7 @@ pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
         );
         server.query(&insert_markers_sql).await;
         participant.resource.restore(encode(&saved));
-        let expected = [(t(lost_sequence), discrepancy)];
+        let expected = [(transaction_id(lost_sequence), discrepancy)];
         wait_until("it is listed", async || {
             (discrepancies(&participant) == expected).then_some(())
         })
@@ -130,9 +137,11 @@ pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
         assert!(
             participant
                 .resource
-                .settle(t(lost_sequence), Outcome::Commit)
+                .settle(transaction_id(lost_sequence), Outcome::Commit)
         );
-        participant.wait_until_applied(t(lost_sequence)).await;
+        participant
+            .wait_until_applied(transaction_id(lost_sequence))
+            .await;
         wait_for_survey(&server, &mut participant, 90_002).await;
         assert_eq!(discrepancies(&participant), []);
     }
@@ -147,15 +156,17 @@ pub(crate) async fn forgotten_commits_that_a_restart_brings_back_are_proven() {
     let (first_sequence, last_sequence) = (2, REMEMBERED_MAX + 1);
     let state = encode(&Saved::Commits {
         history: checkpointed_history(&mut participant),
-        order: (first_sequence..=last_sequence).map(t).collect(),
-        forgotten: vec![t(1)],
+        order: (first_sequence..=last_sequence)
+            .map(transaction_id)
+            .collect(),
+        forgotten: vec![transaction_id(1)],
     });
     server
         .query(&format!("{INSERT_MARKERS_SQL}(1, {last_sequence}) n"))
         .await;
     participant.resource.restore(state.clone());
     assert_eq!(participant.prepare(last_sequence + 1, INSERT).await, YES);
-    let (transaction, redo) = (t(last_sequence + 1), participant.redo.clone());
+    let (transaction, redo) = (transaction_id(last_sequence + 1), participant.redo.clone());
     let replayed_commit = Event::Commit { transaction, redo };
     participant.apply_outcome(replayed_commit.clone()).await;
     // All obsolete rows are deleted immediately.
@@ -180,10 +191,10 @@ pub(crate) async fn forgotten_commits_that_a_restart_brings_back_are_proven() {
 /// confirmed itself, and settled transactions stay settled.
 pub(crate) async fn without_a_table_only_a_failover_questions_commits() {
     let mut server = server_with_role().await;
-    let mut rare_sweeps = settings(&server, "app");
+    let mut rare_sweep_settings = settings(&server, "app");
     // No survey runs until the one requested below.
-    rare_sweeps.sweep = Duration::from_secs(3600);
-    let mut participant = Participant::start_with(rare_sweeps).await;
+    rare_sweep_settings.sweep = Duration::from_secs(3600);
+    let mut participant = Participant::start_with(rare_sweep_settings).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     assert!(!participant.redo.starts_with(b"row"), "there is a table");
@@ -197,7 +208,7 @@ pub(crate) async fn without_a_table_only_a_failover_questions_commits() {
     participant.apply_outcome(commit(2)).await;
     let state = participant.resource.checkpoint();
     participant.resource.restore(state);
-    let expected_lost = [(t(1), Discrepancy::Lost)];
+    let expected_lost = [(transaction_id(1), Discrepancy::Lost)];
     wait_until("something is listed", async || {
         (!discrepancies(&participant).is_empty()).then_some(())
     })
@@ -213,8 +224,12 @@ pub(crate) async fn without_a_table_only_a_failover_questions_commits() {
     participant.apply_outcome(commit(3)).await;
     wait_for_survey(&server, &mut participant, 10).await;
     assert_eq!(discrepancies(&participant), expected_lost);
-    assert!(participant.resource.settle(t(1), Outcome::Commit));
-    participant.wait_until_applied(t(1)).await;
+    assert!(
+        participant
+            .resource
+            .settle(transaction_id(1), Outcome::Commit)
+    );
+    participant.wait_until_applied(transaction_id(1)).await;
     wait_for_survey(&server, &mut participant, 11).await;
     assert_eq!(discrepancies(&participant), []);
 }
@@ -230,7 +245,10 @@ pub(crate) async fn a_commit_too_old_for_a_proof_is_looked_for_first() {
     participant.apply_outcome(commit(1)).await;
     // A new server has no status for the transaction IDs that `initdb` used.
     let (_, server_identity) = redo.split_once(' ').unwrap();
-    let (transaction, redo) = (t(2), Bytes::from(format!("100 {server_identity}")));
+    let (transaction, redo) = (
+        transaction_id(2),
+        Bytes::from(format!("100 {server_identity}")),
+    );
     let old_commit = Event::Commit { transaction, redo };
     participant.resource.tell(old_commit);
     let expected = [(transaction, Discrepancy::Unproven)];
@@ -264,9 +282,9 @@ pub(crate) async fn a_manual_commit_is_listed_after_a_restart() {
     let vote = Vote::Yes { redo };
     cluster.ask(2, Request::Vote { transaction, vote });
     cluster.settle();
-    let prepared = server.query("SELECT gid FROM pg_prepared_xacts").await;
+    let prepared_names = server.query("SELECT gid FROM pg_prepared_xacts").await;
     server
-        .set(&format!("COMMIT PREPARED '{}'", prepared[0]))
+        .set(&format!("COMMIT PREPARED '{}'", prepared_names[0]))
         .await;
     cluster.ask(1, Request::Abort { transaction });
     cluster.settle();
@@ -308,11 +326,15 @@ pub(crate) async fn a_transaction_settled_as_aborted_is_not_committed() {
     }
     participant.resource.tell(commit(1));
     wait_until("it is listed", async || {
-        (discrepancies(&participant) == [(t(1), Discrepancy::Missing)]).then_some(())
+        (discrepancies(&participant) == [(transaction_id(1), Discrepancy::Missing)]).then_some(())
     })
     .await;
-    assert!(participant.resource.settle(t(1), Outcome::Abort));
-    participant.wait_until_applied(t(1)).await;
+    assert!(
+        participant
+            .resource
+            .settle(transaction_id(1), Outcome::Abort)
+    );
+    participant.wait_until_applied(transaction_id(1)).await;
     // From then on the log does not repeat its commit.
     let state = participant.checkpoint_state().await;
     drop(participant);
@@ -332,26 +354,32 @@ async fn start_with_manually_finished_transaction(
     sequence: u64,
     verb: &str,
 ) -> Participant {
-    let mut rare_sweeps = settings(server, role);
+    let mut rare_sweep_settings = settings(server, role);
     // The participant surveys once at startup, and once when its state is restored.
-    rare_sweeps.sweep = Duration::from_secs(3600);
-    let mut participant = Participant::start_with(rare_sweeps.clone()).await;
+    rare_sweep_settings.sweep = Duration::from_secs(3600);
+    let mut participant = Participant::start_with(rare_sweep_settings.clone()).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(sequence, INSERT).await, YES);
     let state = encode(&Saved::Commits {
         history: checkpointed_history(&mut participant),
         order: vec![],
-        forgotten: vec![t(9)],
+        forgotten: vec![transaction_id(9)],
     });
     drop(participant);
-    let mut participant = Participant::start_with(rare_sweeps).await;
-    assert_eq!(participant.found_prepared().await, [t(sequence)]);
+    let mut participant = Participant::start_with(rare_sweep_settings).await;
+    assert_eq!(
+        participant.found_prepared().await,
+        [transaction_id(sequence)]
+    );
     participant.resource.restore(state);
-    assert_eq!(participant.found_prepared().await, [t(sequence)]);
+    assert_eq!(
+        participant.found_prepared().await,
+        [transaction_id(sequence)]
+    );
     participant.resource.tell(abort(sequence));
-    let forgotten = [(t(sequence), Discrepancy::Forgotten)];
+    let expected = [(transaction_id(sequence), Discrepancy::Forgotten)];
     wait_until("it is listed", async || {
-        (discrepancies(&participant) == forgotten).then_some(())
+        (discrepancies(&participant) == expected).then_some(())
     })
     .await;
     for name in server.query("SELECT gid FROM pg_prepared_xacts").await {
@@ -367,12 +395,22 @@ pub(crate) async fn without_a_table_a_settlement_is_compared_first() {
     for (sequence, verb) in [(1, "COMMIT"), (2, "ROLLBACK")] {
         let mut participant =
             start_with_manually_finished_transaction(&server, "app", sequence, verb).await;
-        assert!(participant.resource.settle(t(sequence), Outcome::Commit));
+        assert!(
+            participant
+                .resource
+                .settle(transaction_id(sequence), Outcome::Commit)
+        );
         assert!(participant.is_silent().await);
-        let forgotten = [(t(sequence), Discrepancy::Forgotten)];
-        assert_eq!(discrepancies(&participant), forgotten);
-        assert!(participant.resource.settle(t(sequence), Outcome::Commit));
-        participant.wait_until_applied(t(sequence)).await;
+        let expected = [(transaction_id(sequence), Discrepancy::Forgotten)];
+        assert_eq!(discrepancies(&participant), expected);
+        assert!(
+            participant
+                .resource
+                .settle(transaction_id(sequence), Outcome::Commit)
+        );
+        participant
+            .wait_until_applied(transaction_id(sequence))
+            .await;
         assert_eq!(discrepancies(&participant), []);
     }
 }
@@ -384,12 +422,16 @@ pub(crate) async fn a_settlement_that_the_database_contradicts_is_not_done() {
     for (sequence, verb) in [(1, "COMMIT"), (2, "ROLLBACK")] {
         let mut participant =
             start_with_manually_finished_transaction(&server, "bank", sequence, verb).await;
-        assert!(participant.resource.settle(t(sequence), Outcome::Commit));
+        assert!(
+            participant
+                .resource
+                .settle(transaction_id(sequence), Outcome::Commit)
+        );
         if verb == "ROLLBACK" {
             let checkpoint = participant.checkpoint_state().await;
             assert_eq!(
                 discrepancies(&participant),
-                [(t(sequence), Discrepancy::Missing)]
+                [(transaction_id(sequence), Discrepancy::Missing)]
             );
             drop(participant);
             participant = Participant::start_with(settings(&server, "bank")).await;
@@ -397,11 +439,17 @@ pub(crate) async fn a_settlement_that_the_database_contradicts_is_not_done() {
             participant.resource.restore(checkpoint);
             assert_eq!(
                 discrepancies(&participant),
-                [(t(sequence), Discrepancy::Lost)]
+                [(transaction_id(sequence), Discrepancy::Lost)]
             );
-            assert!(participant.resource.settle(t(sequence), Outcome::Commit));
+            assert!(
+                participant
+                    .resource
+                    .settle(transaction_id(sequence), Outcome::Commit)
+            );
         }
-        participant.wait_until_applied(t(sequence)).await;
+        participant
+            .wait_until_applied(transaction_id(sequence))
+            .await;
         assert_eq!(discrepancies(&participant), []);
     }
 }

@@ -8,7 +8,8 @@ use crate::{
         skip, wait_until,
     },
     participant::{
-        Participant, YES, abort, commit, rejection_reason, t, via_counting_proxy, via_proxy,
+        Participant, YES, abort, commit, rejection_reason, transaction_id, via_counting_proxy,
+        via_proxy,
     },
     servers::Server,
 };
@@ -35,7 +36,10 @@ const CREATE_MARKER_TABLE_SQL: &str = "CREATE TABLE atomic_commit_outcome \
 const GRANT_MARKER_TABLE_SQL: &str = "GRANT SELECT, INSERT, DELETE ON atomic_commit_outcome TO app";
 
 pub(crate) fn send_prepare(participant: &mut Participant, sequence: u64, work: &'static str) {
-    let (transaction, work) = (t(sequence), Bytes::from_static(work.as_bytes()));
+    let (transaction, work) = (
+        transaction_id(sequence),
+        Bytes::from_static(work.as_bytes()),
+    );
     let event = Event::Prepare { transaction, work };
     participant.resource.tell(event);
 }
@@ -60,7 +64,7 @@ pub(crate) async fn a_server_that_dies_while_it_prepares_is_a_no() {
             drop(participant);
             server.restart().await;
             participant = Participant::start(server.config()).await;
-            assert_eq!(participant.found_prepared().await, [t(1)]);
+            assert_eq!(participant.found_prepared().await, [transaction_id(1)]);
             participant.apply_outcome(abort(1)).await;
         } else {
             server.restart().await;
@@ -103,15 +107,15 @@ pub(crate) async fn work_that_has_not_begun_is_given_up_immediately() {
     };
     assert_eq!(
         (transaction, rejection_reason(vote)),
-        (t(2), "given up".to_owned())
+        (transaction_id(2), "given up".to_owned())
     );
-    participant.wait_until_applied(t(2)).await;
+    participant.wait_until_applied(transaction_id(2)).await;
     participant.resource.tell(abort(1));
     assert!(matches!(
         participant.next_request().await,
         Request::Vote { .. }
     ));
-    participant.wait_until_applied(t(1)).await;
+    participant.wait_until_applied(transaction_id(1)).await;
 }
 
 /// Work that got its connection late would time out, and so would all work queued behind it.
@@ -144,9 +148,9 @@ pub(crate) async fn work_that_gets_no_connection_leaves_time_to_others() {
         (transaction, vote)
     });
     votes.sort_by_key(|(transaction, _)| *transaction);
-    let [(_, first), (_, second)] = votes;
-    assert_eq!(first, YES);
-    let reason = rejection_reason(second);
+    let [(_, first_vote), (_, second_vote)] = votes;
+    assert_eq!(first_vote, YES);
+    let reason = rejection_reason(second_vote);
     assert!(reason.contains("no connection within 3s"), "{reason}");
     participant.apply_outcome(commit(1)).await;
 }
@@ -155,15 +159,15 @@ pub(crate) async fn work_that_gets_no_connection_leaves_time_to_others() {
 /// in turn.
 pub(crate) async fn a_taken_name_rejects_all_that_wait_for_it() {
     let server = Server::start(8).await;
-    let mut first = Participant::start(server.config()).await;
-    first.found_prepared().await;
-    let (config, connections) = via_counting_proxy(&server);
-    let mut second = Participant::start(config).await;
-    second.found_prepared().await;
-    let connections_before = connections.load(SeqCst);
-    (1..=10).for_each(|sequence| send_prepare(&mut second, sequence, INSERT));
+    let mut first_participant = Participant::start(server.config()).await;
+    first_participant.found_prepared().await;
+    let (config, connection_count) = via_counting_proxy(&server);
+    let mut second_participant = Participant::start(config).await;
+    second_participant.found_prepared().await;
+    let connections_before = connection_count.load(SeqCst);
+    (1..=10).for_each(|sequence| send_prepare(&mut second_participant, sequence, INSERT));
     for _ in 1..=10 {
-        let request = second.next_request().await;
+        let request = second_participant.next_request().await;
         let Request::Vote { vote, .. } = request else {
             panic!("{request:?}");
         };
@@ -171,7 +175,7 @@ pub(crate) async fn a_taken_name_rejects_all_that_wait_for_it() {
         assert!(reason.contains("start_as"), "{reason}");
     }
     // Each attempt opens a connection, and so do the surveys.
-    let attempts = connections.load(SeqCst) - connections_before;
+    let attempts = connection_count.load(SeqCst) - connections_before;
     assert!(attempts < 5, "{attempts} tries for ten transactions");
 }
 
@@ -204,28 +208,31 @@ pub(crate) async fn a_lost_machine_holds_its_name_not_for_long() {
 
     settings.database = server.config();
     let mut participant = Participant::start_with(settings).await;
-    let discovered = tokio::time::timeout(TIMEOUT, async {
+    let prepared_transactions = tokio::time::timeout(TIMEOUT, async {
         loop {
             // The participant reports nothing while another connection holds its name.
-            let discovered = participant.found_prepared().await;
-            if !discovered.is_empty() {
-                return discovered;
+            let prepared_transactions = participant.found_prepared().await;
+            if !prepared_transactions.is_empty() {
+                return prepared_transactions;
             }
         }
     });
-    assert_eq!(discovered.await.expect("it gets the name"), [t(1)]);
+    assert_eq!(
+        prepared_transactions.await.expect("it gets the name"),
+        [transaction_id(1)]
+    );
     participant.apply_outcome(commit(1)).await;
 }
 
 /// The previous process exits shortly after the start, which ends the failure.
 pub(crate) async fn a_failure_that_is_over_is_not_reported() {
     let server = Server::start(8).await;
-    let first = Participant::start(server.config()).await;
-    let second = Participant::start(server.config()).await;
-    let watch = second.resource.watch();
+    let first_participant = Participant::start(server.config()).await;
+    let second_participant = Participant::start(server.config()).await;
+    let watch = second_participant.resource.watch();
     let failure = watch.failure().expect("the first has the name");
     assert!(failure.contains("start_as"), "{failure}");
-    drop(first);
+    drop(first_participant);
     wait_until("nothing fails", async || {
         watch.failure().is_none().then_some(())
     })
@@ -248,7 +255,7 @@ pub(crate) async fn a_table_that_is_created_later_puts_no_commit_in_question() {
     let state = participant.resource.checkpoint();
     // The outcome of this transaction arrives later.
     assert_eq!(participant.prepare(2, INSERT).await, YES);
-    let (transaction, redo) = (t(2), participant.redo.clone());
+    let (transaction, redo) = (transaction_id(2), participant.redo.clone());
     drop(participant);
     server.query(CREATE_MARKER_TABLE_SQL).await;
     server.query(GRANT_MARKER_TABLE_SQL).await;
@@ -294,7 +301,7 @@ pub(crate) async fn a_running_participant_notices_its_table() {
     })
     .await;
     // One transaction is prepared before the table exists, and one after.
-    let (transaction, redo) = (t(2), participant.redo.clone());
+    let (transaction, redo) = (transaction_id(2), participant.redo.clone());
     participant
         .apply_outcome(Event::Commit { transaction, redo })
         .await;
@@ -367,7 +374,7 @@ pub(crate) async fn a_table_out_of_reach_puts_no_commit_in_question() {
         participant.found_prepared().await;
         assert_eq!(participant.prepare(sequence, INSERT).await, YES);
         participant.apply_outcome(commit(sequence)).await;
-        let (transaction, redo) = (t(sequence), participant.redo.clone());
+        let (transaction, redo) = (transaction_id(sequence), participant.redo.clone());
         let prepared_sequence = sequence + 2;
         assert_eq!(participant.prepare(prepared_sequence, INSERT).await, YES);
         let state = participant.resource.checkpoint();
@@ -458,7 +465,7 @@ pub(crate) async fn a_reused_transaction_number_proves_nothing() {
     }
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     participant.apply_outcome(commit(1)).await;
-    let (transaction, redo) = (t(1), participant.redo.clone());
+    let (transaction, redo) = (transaction_id(1), participant.redo.clone());
     drop(participant);
     server.restore();
     server.restart().await;
@@ -471,7 +478,7 @@ pub(crate) async fn a_reused_transaction_number_proves_nothing() {
     });
     let watch = participant.resource.watch();
     let discrepancy = wait_until("it is listed", async || {
-        watch.unsettled().first().map(|reported| reported.why)
+        watch.unsettled().first().map(|entry| entry.why)
     });
     assert_eq!(discrepancy.await, Discrepancy::Missing);
     let redo = String::from_utf8(redo.to_vec()).unwrap();
@@ -496,8 +503,8 @@ pub(crate) async fn a_transaction_settled_during_a_retry_stays_settled() {
     participant.resource.tell(commit(1));
     let watch = participant.resource.watch();
     wait_until("it is missing", async || {
-        let reported = watch.unsettled();
-        reported
+        let unsettled_entries = watch.unsettled();
+        unsettled_entries
             .iter()
             .any(|entry| entry.why == Discrepancy::Missing)
             .then_some(())
@@ -513,7 +520,7 @@ pub(crate) async fn a_transaction_settled_during_a_retry_stays_settled() {
         (server.query_number(lock_waits_sql).await > 0).then_some(())
     })
     .await;
-    assert!(watch.settle(t(1), Outcome::Commit));
+    assert!(watch.settle(transaction_id(1), Outcome::Commit));
     // Opening a connection takes long enough for the participant to notice.
     server.query("SELECT 1").await;
     client.batch_execute("ROLLBACK").await.unwrap();
@@ -521,5 +528,5 @@ pub(crate) async fn a_transaction_settled_during_a_retry_stays_settled() {
         watch.unsettled().is_empty().then_some(())
     })
     .await;
-    participant.wait_until_applied(t(1)).await;
+    participant.wait_until_applied(transaction_id(1)).await;
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     databases::{TIMEOUT, bank::Database as _, proxy::Fault, wait_until},
-    participant::{Participant, YES, abort, commit, rejection_reason, t, via_proxy},
+    participant::{Participant, YES, abort, commit, rejection_reason, transaction_id, via_proxy},
     servers::Server,
 };
 use bytes::Bytes;
@@ -22,9 +22,12 @@ pub(crate) async fn wait_for_unsettled(
     participant: &Participant,
 ) -> Vec<(Transaction, Discrepancy)> {
     wait_until("something is listed", async || {
-        let reported = participant.resource.watch().unsettled();
-        let reported = reported.iter().map(|entry| (entry.transaction, entry.why));
-        Some(reported.collect::<Vec<_>>()).filter(|reported| !reported.is_empty())
+        let unsettled_entries = participant.resource.watch().unsettled();
+        let unsettled_entries = unsettled_entries
+            .iter()
+            .map(|entry| (entry.transaction, entry.why));
+        Some(unsettled_entries.collect::<Vec<_>>())
+            .filter(|unsettled_entries| !unsettled_entries.is_empty())
     })
     .await
 }
@@ -32,16 +35,24 @@ pub(crate) async fn wait_for_unsettled(
 /// Two nodes whose tables are in one database: both rows are written.
 pub(crate) async fn two_participants_share_a_database() {
     let server = Server::with_table().await;
-    let mut first = Participant::start_as(2, server.config()).await;
-    let mut second = Participant::start_as(3, server.config()).await;
+    let mut first_participant = Participant::start_as(2, server.config()).await;
+    let mut second_participant = Participant::start_as(3, server.config()).await;
     assert_eq!(
-        (first.found_prepared().await, second.found_prepared().await),
+        (
+            first_participant.found_prepared().await,
+            second_participant.found_prepared().await
+        ),
         (vec![], vec![])
     );
-    assert_eq!(first.prepare(1, INSERT).await, YES);
-    assert_eq!(second.prepare(1, "INSERT INTO t VALUES (2)").await, YES);
-    first.apply_outcome(commit(1)).await;
-    second.apply_outcome(commit(1)).await;
+    assert_eq!(first_participant.prepare(1, INSERT).await, YES);
+    assert_eq!(
+        second_participant
+            .prepare(1, "INSERT INTO t VALUES (2)")
+            .await,
+        YES
+    );
+    first_participant.apply_outcome(commit(1)).await;
+    second_participant.apply_outcome(commit(1)).await;
     let rows = server.query("SELECT id FROM t ORDER BY id").await;
     assert_eq!(rows, ["1", "2"]);
 }
@@ -50,24 +61,30 @@ pub(crate) async fn two_participants_share_a_database() {
 /// prepared transactions while the first is running.
 pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
     let server = Server::with_table().await;
-    let mut first = Participant::start(server.config()).await;
+    let mut first_participant = Participant::start(server.config()).await;
     let mut settings = Settings::new(server.config(), ClusterId(7));
     settings.sweep = Duration::from_millis(50);
-    let mut second = Participant::start_with(settings).await;
+    let mut second_participant = Participant::start_with(settings).await;
     assert_eq!(
-        (first.found_prepared().await, second.found_prepared().await),
+        (
+            first_participant.found_prepared().await,
+            second_participant.found_prepared().await
+        ),
         (vec![], vec![])
     );
-    assert_eq!(first.prepare(1, INSERT).await, YES);
-    let reason = rejection_reason(second.prepare(2, INSERT).await);
+    assert_eq!(first_participant.prepare(1, INSERT).await, YES);
+    let reason = rejection_reason(second_participant.prepare(2, INSERT).await);
     assert!(reason.contains("start_as"), "{reason}");
-    assert!(second.is_silent().await);
-    let failure = second.resource.watch().failure().unwrap();
+    assert!(second_participant.is_silent().await);
+    let failure = second_participant.resource.watch().failure().unwrap();
     assert!(failure.contains("start_as"), "{failure}");
     // The second participant takes over the name, as it would after a restart.
-    drop(first);
-    assert_eq!(second.found_prepared().await, [t(1)]);
-    second.apply_outcome(commit(1)).await;
+    drop(first_participant);
+    assert_eq!(
+        second_participant.found_prepared().await,
+        [transaction_id(1)]
+    );
+    second_participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 }
 
@@ -91,7 +108,10 @@ pub(crate) async fn a_commit_waits_for_a_server_in_recovery() {
     let reason = rejection_reason(participant.prepare(2, INSERT).await);
     assert!(reason.contains("in recovery"), "{reason}");
     server.query("SELECT pg_promote()").await;
-    assert_eq!(participant.wait_until_applied(t(1)).await, Kept::Log);
+    assert_eq!(
+        participant.wait_until_applied(transaction_id(1)).await,
+        Kept::Log
+    );
     assert_eq!(server.query_number("SELECT count(*) FROM t").await, 1);
 }
 
@@ -139,7 +159,7 @@ async fn assert_waits_for_standby(server: Server, config: Config) {
     server
         .set("ALTER SYSTEM SET synchronous_standby_names = ''")
         .await;
-    participant.wait_until_applied(t(1)).await;
+    participant.wait_until_applied(transaction_id(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
     let prepared_count_sql = "SELECT count(*) FROM pg_prepared_xacts";
     assert_eq!(server.query_number(prepared_count_sql).await, 0);
@@ -173,11 +193,11 @@ pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
         // Shorten the timeout only now: a commit that times out is retried, but a vote is not.
         settings.statement_timeout = Duration::from_secs(1);
         let mut participant = Participant::start_with(settings).await;
-        assert_eq!(participant.found_prepared().await, [t(1)]);
+        assert_eq!(participant.found_prepared().await, [transaction_id(1)]);
         server
             .set("ALTER SYSTEM SET synchronous_standby_names = 'nobody'")
             .await;
-        let transaction = t(1);
+        let transaction = transaction_id(1);
         participant
             .resource
             .tell(Event::Commit { transaction, redo });
@@ -194,7 +214,7 @@ pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
         server
             .set("ALTER SYSTEM SET synchronous_standby_names = ''")
             .await;
-        participant.wait_until_applied(t(1)).await;
+        participant.wait_until_applied(transaction_id(1)).await;
         assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
     }
 }
@@ -212,7 +232,7 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_outlasts_every_r
             settings.statement_timeout = Duration::from_secs(1);
         }
         let mut participant = Participant::start_with(settings.clone()).await;
-        assert_eq!(participant.found_prepared().await, [t(1)]);
+        assert_eq!(participant.found_prepared().await, [transaction_id(1)]);
         let absent_standby_sql = "ALTER SYSTEM SET synchronous_standby_names = 'nobody'";
         server.set(absent_standby_sql).await;
         participant.resource.tell(commit(1));
@@ -243,7 +263,7 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_outlasts_every_r
         server
             .set("ALTER SYSTEM SET synchronous_standby_names = ''")
             .await;
-        participant.wait_until_applied(t(1)).await;
+        participant.wait_until_applied(transaction_id(1)).await;
         assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
     }
 }
@@ -296,23 +316,23 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
     participant.resource.tell(commit(1));
     assert_eq!(
         wait_for_unsettled(&participant).await,
-        [(t(1), Discrepancy::Missing)]
+        [(transaction_id(1), Discrepancy::Missing)]
     );
-    assert_eq!(participant.resource.unsettled(), [t(1)]);
+    assert_eq!(participant.resource.unsettled(), [transaction_id(1)]);
     assert!(participant.is_silent().await);
     let watch = participant.resource.watch();
-    assert!(!watch.settle(t(7), Outcome::Commit));
-    assert!(watch.settle(t(1), Outcome::Commit));
-    participant.wait_until_applied(t(1)).await;
+    assert!(!watch.settle(transaction_id(7), Outcome::Commit));
+    assert!(watch.settle(transaction_id(1), Outcome::Commit));
+    participant.wait_until_applied(transaction_id(1)).await;
     assert_eq!(watch.unsettled(), []);
 
     participant.resource.tell(abort(2));
     assert_eq!(
         wait_for_unsettled(&participant).await,
-        [(t(2), Discrepancy::Committed)]
+        [(transaction_id(2), Discrepancy::Committed)]
     );
-    assert!(watch.settle(t(2), Outcome::Abort));
-    participant.wait_until_applied(t(2)).await;
+    assert!(watch.settle(transaction_id(2), Outcome::Abort));
+    participant.wait_until_applied(transaction_id(2)).await;
     // Its outcome is sent again after a restart: the first is still settled.
     drop(participant);
     let mut participant = Participant::start_as(2, server.config()).await;
@@ -328,9 +348,9 @@ pub(crate) async fn a_commit_made_while_the_participant_was_down_is_listed() {
     participant.found_prepared().await;
     assert_eq!(participant.prepare(2, INSERT).await, YES);
     drop(participant);
-    let prepared = server.query("SELECT gid FROM pg_prepared_xacts").await;
+    let prepared_names = server.query("SELECT gid FROM pg_prepared_xacts").await;
     server
-        .set(&format!("COMMIT PREPARED '{}'", prepared[0]))
+        .set(&format!("COMMIT PREPARED '{}'", prepared_names[0]))
         .await;
 
     let mut participant = Participant::start_as(2, server.config()).await;
@@ -339,11 +359,15 @@ pub(crate) async fn a_commit_made_while_the_participant_was_down_is_listed() {
     assert_eq!(second_vote, YES);
     participant.apply_outcome(abort(1)).await;
     participant.resource.tell(abort(2));
-    let expected = [(t(2), Discrepancy::Committed)];
+    let expected = [(transaction_id(2), Discrepancy::Committed)];
     assert_eq!(wait_for_unsettled(&participant).await, expected);
     assert!(participant.is_silent().await);
-    assert!(participant.resource.settle(t(2), Outcome::Abort));
-    participant.wait_until_applied(t(2)).await;
+    assert!(
+        participant
+            .resource
+            .settle(transaction_id(2), Outcome::Abort)
+    );
+    participant.wait_until_applied(transaction_id(2)).await;
     // Asked again, because the acknowledgement was lost.
     drop(participant);
     let mut participant = Participant::start_as(2, server.config()).await;
@@ -366,9 +390,9 @@ pub(crate) async fn a_transaction_committed_before_its_vote_is_listed() {
     // The participant's log replays this commit.
     participant.apply_outcome(commit(2)).await;
     drop(participant);
-    let prepared = server.query("SELECT gid FROM pg_prepared_xacts").await;
+    let prepared_names = server.query("SELECT gid FROM pg_prepared_xacts").await;
     server
-        .set(&format!("COMMIT PREPARED '{}'", prepared[0]))
+        .set(&format!("COMMIT PREPARED '{}'", prepared_names[0]))
         .await;
 
     let mut participant = Participant::start_as(2, server.config()).await;
@@ -380,7 +404,7 @@ pub(crate) async fn a_transaction_committed_before_its_vote_is_listed() {
         while !is_reported || !is_done {
             match participant.next_request().await {
                 Request::FoundPrepared { transactions } => {
-                    is_reported |= transactions.contains(&t(3));
+                    is_reported |= transactions.contains(&transaction_id(3));
                 }
                 other => is_done |= matches!(other, Request::Done { .. }),
             }
@@ -389,7 +413,7 @@ pub(crate) async fn a_transaction_committed_before_its_vote_is_listed() {
     result.await.expect("the protocol is asked for its outcome");
     participant.resource.tell(abort(3));
     // If its log were an older copy, the commit would be right.
-    let expected = [(t(3), Discrepancy::Unknown)];
+    let expected = [(transaction_id(3), Discrepancy::Unknown)];
     assert_eq!(wait_for_unsettled(&participant).await, expected);
     let state = participant.resource.checkpoint();
     drop(participant);
@@ -397,8 +421,12 @@ pub(crate) async fn a_transaction_committed_before_its_vote_is_listed() {
     assert_eq!(participant.found_prepared().await, []);
     participant.resource.restore(state);
     assert_eq!(wait_for_unsettled(&participant).await, expected);
-    assert!(participant.resource.settle(t(3), Outcome::Abort));
-    participant.wait_until_applied(t(3)).await;
+    assert!(
+        participant
+            .resource
+            .settle(transaction_id(3), Outcome::Abort)
+    );
+    participant.wait_until_applied(transaction_id(3)).await;
     assert_eq!(participant.resource.unsettled(), []);
 }
 
@@ -414,10 +442,16 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_is_finished() {
             .await;
     }
     let mut participant = Participant::start(server.config()).await;
-    assert_eq!(participant.found_prepared().await, [t(1), t(2)]);
+    assert_eq!(
+        participant.found_prepared().await,
+        [transaction_id(1), transaction_id(2)]
+    );
     // The log replays a third transaction, whose commit left no proof.
     participant.apply_outcome(commit(3)).await;
-    assert_eq!(participant.resource.watch().taken_over(), [t(3)]);
+    assert_eq!(
+        participant.resource.watch().taken_over(),
+        [transaction_id(3)]
+    );
     participant.apply_outcome(commit(1)).await;
     let marker_count_sql = "SELECT count(*) FROM atomic_commit_outcome WHERE name LIKE '%:1:1:1'";
     assert_eq!(
@@ -438,7 +472,7 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_is_finished() {
     participant.resource.tell(commit(4));
     assert_eq!(
         wait_for_unsettled(&participant).await,
-        [(t(4), Discrepancy::Missing)]
+        [(transaction_id(4), Discrepancy::Missing)]
     );
 }
 
@@ -447,7 +481,7 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_is_finished() {
 pub(crate) async fn a_transaction_that_the_first_release_left_in_doubt_is_not_asked_for_again() {
     let server = Server::with_table().await;
     let recovered_event = |sequence| {
-        let (transaction, redo) = (t(sequence), Bytes::new());
+        let (transaction, redo) = (transaction_id(sequence), Bytes::new());
         Event::Recovered { transaction, redo }
     };
     let mut participant = Participant::start(server.config()).await;
@@ -455,14 +489,20 @@ pub(crate) async fn a_transaction_that_the_first_release_left_in_doubt_is_not_as
     participant.resource.tell(recovered_event(1));
     participant.apply_outcome(commit(1)).await;
     assert_eq!(participant.resource.watch().unsettled(), []);
-    assert_eq!(participant.resource.watch().taken_over(), [t(1)]);
+    assert_eq!(
+        participant.resource.watch().taken_over(),
+        [transaction_id(1)]
+    );
     drop(participant);
     // The coordinator's decision may arrive only after another restart.
     let mut participant = Participant::start(server.config()).await;
     participant.found_prepared().await;
     participant.resource.tell(recovered_event(2));
     participant.apply_outcome(commit(2)).await;
-    assert_eq!(participant.resource.watch().taken_over(), [t(2)]);
+    assert_eq!(
+        participant.resource.watch().taken_over(),
+        [transaction_id(2)]
+    );
 }
 
 /// The same transaction is requested again while it is still being rolled back. The rollback must
@@ -476,7 +516,7 @@ pub(crate) async fn work_waits_for_the_rollback_of_an_earlier_attempt() {
     participant.resource.tell(abort(1));
     let watch = participant.resource.watch();
     wait_until("the rollback fails", async || watch.failure()).await;
-    let (transaction, work) = (t(1), Bytes::from_static(INSERT.as_bytes()));
+    let (transaction, work) = (transaction_id(1), Bytes::from_static(INSERT.as_bytes()));
     participant
         .resource
         .tell(Event::Prepare { transaction, work });
@@ -486,7 +526,7 @@ pub(crate) async fn work_waits_for_the_rollback_of_an_earlier_attempt() {
     };
     let reason = rejection_reason(vote);
     assert!(reason.contains("still being ended"), "{reason}");
-    participant.wait_until_applied(t(1)).await;
+    participant.wait_until_applied(transaction_id(1)).await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
@@ -500,7 +540,7 @@ pub(crate) async fn a_restarted_participant_redoes_its_work() {
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     drop(participant);
     let mut participant = Participant::start(server.config()).await;
-    assert_eq!(participant.found_prepared().await, [t(1)]);
+    assert_eq!(participant.found_prepared().await, [transaction_id(1)]);
     assert_eq!(
         participant.prepare(1, "INSERT INTO t VALUES (9)").await,
         YES
@@ -515,7 +555,7 @@ pub(crate) async fn work_that_is_given_up_is_stopped() {
     let mut participant = Participant::start(server.config()).await;
     participant.found_prepared().await;
     let work = Bytes::from_static(b"LOCK t; SELECT pg_sleep(9)");
-    let transaction = t(1);
+    let transaction = transaction_id(1);
     participant
         .resource
         .tell(Event::Prepare { transaction, work });
@@ -530,7 +570,7 @@ pub(crate) async fn work_that_is_given_up_is_stopped() {
         matches!(&vote, Request::Vote { vote: Vote::No { reason }, .. } if reason == "given up"),
         "{vote:?}"
     );
-    participant.wait_until_applied(t(1)).await;
+    participant.wait_until_applied(transaction_id(1)).await;
     assert_eq!(
         participant
             .prepare(2, "LOCK t; INSERT INTO t VALUES (2)")

@@ -13,7 +13,7 @@ use std::sync::{Arc, atomic::AtomicU32};
 use tokio_postgres::{Client, Config};
 use twophase::postgres::{Perform, Postgres, Refusal, Settings};
 
-pub(crate) use participant::{YES, abort, commit, rejection_reason, t};
+pub(crate) use participant::{YES, abort, commit, rejection_reason, transaction_id};
 
 pub(crate) type Participant = participant::Participant<Postgres>;
 
@@ -46,13 +46,13 @@ fn start_proxy(fault: Fault, server: &Server) -> (Config, Arc<AtomicU32>) {
     std::fs::create_dir(&dir).unwrap();
     let socket_name = ".s.PGSQL.5432";
     let server_path = server.socket_dir().join(socket_name);
-    let connections = proxy::start(
+    let connection_count = proxy::start(
         &dir.join(socket_name),
         server_path,
         "PREPARE TRANSACTION",
         fault,
     );
-    (server.config_at(&dir), connections)
+    (server.config_at(&dir), connection_count)
 }
 
 impl Participant {

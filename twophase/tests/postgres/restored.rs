@@ -3,7 +3,7 @@
 use crate::{
     databases::{bank::Database as _, wait_until},
     outcomes::{INSERT, wait_for_unsettled},
-    participant::{Participant, YES, commit, t},
+    participant::{Participant, YES, commit, transaction_id},
     servers::Server,
 };
 use bytes::Bytes;
@@ -41,7 +41,7 @@ pub(crate) async fn a_copy_that_lacks_commits_is_noticed() {
 
     assert_eq!(
         wait_for_unsettled(&participant).await,
-        [(t(3), Discrepancy::Lost)]
+        [(transaction_id(3), Discrepancy::Lost)]
     );
     wait_until("the second is committed again", async || {
         (server.query_number("SELECT count(*) FROM t").await == 2).then_some(())
@@ -52,9 +52,13 @@ pub(crate) async fn a_copy_that_lacks_commits_is_noticed() {
     participant.resource.restore(state);
     assert_eq!(
         wait_for_unsettled(&participant).await,
-        [(t(3), Discrepancy::Lost)]
+        [(transaction_id(3), Discrepancy::Lost)]
     );
-    assert!(participant.resource.settle(t(3), Outcome::Commit));
+    assert!(
+        participant
+            .resource
+            .settle(transaction_id(3), Outcome::Commit)
+    );
     wait_until("it is no longer listed", async || {
         participant.resource.unsettled().is_empty().then_some(())
     })
@@ -81,7 +85,7 @@ pub(crate) async fn a_restored_dump_is_noticed() {
     server.query(restore_sql).await;
     assert_eq!(
         wait_for_unsettled(&participant).await,
-        [(t(2), Discrepancy::Lost)]
+        [(transaction_id(2), Discrepancy::Lost)]
     );
 }
 
@@ -104,13 +108,13 @@ pub(crate) async fn a_backup_without_proofs_is_noticed() {
         if let Some(state) = state {
             participant.resource.restore(state);
         }
-        let transaction = t(1);
+        let transaction = transaction_id(1);
         participant
             .resource
             .tell(Event::Commit { transaction, redo });
         assert_eq!(
             wait_for_unsettled(&participant).await,
-            [(t(1), Discrepancy::Missing)]
+            [(transaction_id(1), Discrepancy::Missing)]
         );
         assert_eq!(participant.resource.watch().taken_over(), []);
     }
@@ -154,14 +158,20 @@ pub(crate) async fn a_moved_database_keeps_its_commits() {
     participant.resource.tell(commit(3));
     assert_eq!(
         wait_for_unsettled(&participant).await,
-        [(t(3), Discrepancy::Missing)]
+        [(transaction_id(3), Discrepancy::Missing)]
     );
     assert_eq!(participant.resource.watch().taken_over(), []);
     participant.resource.restore(state);
-    let lost = wait_until("the second is listed", async || {
-        let reported = wait_for_unsettled(&participant).await;
-        (reported.len() > 1).then_some(reported)
+    let unsettled_future = wait_until("the second is listed", async || {
+        let unsettled_entries = wait_for_unsettled(&participant).await;
+        (unsettled_entries.len() > 1).then_some(unsettled_entries)
     });
-    let missing = lost.await.into_iter().map(|(transaction, _)| transaction);
-    assert_eq!(missing.collect::<Vec<_>>(), [t(2), t(3)]);
+    let unsettled_transactions = unsettled_future
+        .await
+        .into_iter()
+        .map(|(transaction, _)| transaction);
+    assert_eq!(
+        unsettled_transactions.collect::<Vec<_>>(),
+        [transaction_id(2), transaction_id(3)]
+    );
 }

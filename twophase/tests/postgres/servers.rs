@@ -133,9 +133,14 @@ impl Server {
             "primary_conninfo = 'host={} user=bank application_name=standby'\n",
             primary.socket_dir().display()
         );
-        let settings = self.directory.data_dir().join("postgresql.auto.conf");
-        let mut settings = fs::OpenOptions::new().append(true).open(settings).unwrap();
-        settings.write_all(primary_conninfo.as_bytes()).unwrap();
+        let settings_path = self.directory.data_dir().join("postgresql.auto.conf");
+        let mut settings_file = fs::OpenOptions::new()
+            .append(true)
+            .open(settings_path)
+            .unwrap();
+        settings_file
+            .write_all(primary_conninfo.as_bytes())
+            .unwrap();
         self.restart().await;
         let streaming_count_sql =
             "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
@@ -150,18 +155,18 @@ impl Server {
     }
 
     fn command(&self) -> Command {
-        let mut server = self.directory.command(&program_path("postgres"));
-        server.arg("-D").arg(self.directory.data_dir());
-        server.arg("-k").arg(self.directory.path());
-        let prepared_max = format!("max_prepared_transactions={}", self.prepared_max);
-        server.args(["-c", "listen_addresses=", "-c", &prepared_max]);
+        let mut command = self.directory.command(&program_path("postgres"));
+        command.arg("-D").arg(self.directory.data_dir());
+        command.arg("-k").arg(self.directory.path());
+        let prepared_max_setting = format!("max_prepared_transactions={}", self.prepared_max);
+        command.args(["-c", "listen_addresses=", "-c", &prepared_max_setting]);
         if let Some(port) = self.tls_port {
             // Relative paths start in the data directory.
-            server.args(["-h", "127.0.0.1", "-p", &port.to_string(), "--ssl=on"]);
-            server.args(["--ssl-ca-file=../ca.pem", "--ssl-cert-file=../server.pem"]);
-            server.arg("--ssl-key-file=../server.key");
+            command.args(["-h", "127.0.0.1", "-p", &port.to_string(), "--ssl=on"]);
+            command.args(["--ssl-ca-file=../ca.pem", "--ssl-cert-file=../server.pem"]);
+            command.arg("--ssl-key-file=../server.key");
         }
-        server
+        command
     }
 
     pub(crate) fn config(&self) -> Config {
@@ -223,11 +228,11 @@ impl Database for Server {
         let Some(port) = self.tls_port else {
             return address(self.socket_dir());
         };
-        let tls = format!(
+        let tls_parameters = format!(
             "sslmode=verify-full&sslrootcert={}/ca.pem",
             self.socket_dir().display()
         );
-        format!("postgresql://bank:secret@127.0.0.1:{port}/postgres?{tls}")
+        format!("postgresql://bank:secret@127.0.0.1:{port}/postgres?{tls_parameters}")
     }
 
     fn process_mut(&mut self) -> &mut ServerProcess {

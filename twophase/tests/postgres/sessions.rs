@@ -2,7 +2,7 @@
 
 use crate::{
     databases::{bank::Database as _, proxy::Fault, wait_until},
-    participant::{Participant, YES, commit, rejection_reason, t, via_proxy},
+    participant::{Participant, YES, commit, rejection_reason, transaction_id, via_proxy},
     servers::Server,
 };
 use consensus_core::{
@@ -37,16 +37,24 @@ pub(crate) async fn work_leaves_no_setting_behind() {
     .into_iter()
     .enumerate()
     {
-        let (first, second) = (2 * position as u64 + 1, 2 * position as u64 + 2);
-        let work = format!("{setting}; INSERT INTO t VALUES ({first})");
-        assert_eq!(participant.prepare(first, &work).await, YES, "{setting}");
-        participant.apply_outcome(commit(first)).await;
+        let (first_sequence, second_sequence) = (2 * position as u64 + 1, 2 * position as u64 + 2);
+        let work = format!("{setting}; INSERT INTO t VALUES ({first_sequence})");
+        assert_eq!(
+            participant.prepare(first_sequence, &work).await,
+            YES,
+            "{setting}"
+        );
+        participant.apply_outcome(commit(first_sequence)).await;
         let work = format!(
-            "INSERT INTO t SELECT {second} WHERE current_setting('synchronous_commit') = 'on' \
+            "INSERT INTO t SELECT {second_sequence} WHERE current_setting('synchronous_commit') = 'on' \
              AND current_setting('statement_timeout') = '10s' AND current_setting('lock_timeout') = '1s'"
         );
-        assert_eq!(participant.prepare(second, &work).await, YES, "{setting}");
-        participant.apply_outcome(commit(second)).await;
+        assert_eq!(
+            participant.prepare(second_sequence, &work).await,
+            YES,
+            "{setting}"
+        );
+        participant.apply_outcome(commit(second_sequence)).await;
     }
     assert_eq!(server.query("SELECT id FROM s.t").await, ["1"]);
     let rows = server.query("SELECT id FROM t ORDER BY id").await;
@@ -93,7 +101,7 @@ pub(crate) async fn another_role_is_told_who_may_commit() {
     participant.found_prepared().await;
     let work = "INSERT INTO t VALUES (1)";
     assert_eq!(participant.prepare(1, work).await, YES);
-    let (transaction, redo) = (t(1), participant.redo.clone());
+    let (transaction, redo) = (transaction_id(1), participant.redo.clone());
     drop(participant);
 
     let mut clerk_config = config.clone();

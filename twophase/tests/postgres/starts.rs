@@ -2,7 +2,7 @@
 
 use crate::{
     databases::{bank::Database as _, wait_until},
-    participant::{Participant, SqlWork, YES, abort, commit, rejection_reason, t},
+    participant::{Participant, SqlWork, YES, abort, commit, rejection_reason, transaction_id},
     released_steps::{Stepping, Steps},
     servers::Server,
 };
@@ -43,15 +43,25 @@ pub(crate) async fn a_resource_of_the_first_release_around_it_is_reported() {
     };
     let databases = [start(7).await, start(8).await, start(9).await];
     let watches = databases.each_ref().map(Postgres::watch);
-    let [direct, in_service, in_resource] = databases;
-    start_service(service(direct));
-    start_service(Stepping::new(service(in_service), Steps::default()));
-    start_service(service(Stepping::new(in_resource, Steps::default())));
+    let [
+        unwrapped_database,
+        database_in_service,
+        database_in_resource,
+    ] = databases;
+    start_service(service(unwrapped_database));
+    start_service(Stepping::new(
+        service(database_in_service),
+        Steps::default(),
+    ));
+    start_service(service(Stepping::new(
+        database_in_resource,
+        Steps::default(),
+    )));
     // The wrapper is not reported as a failure, because a program may wait until there is none.
     assert!(watches.iter().all(|watch| watch.failure().is_none()));
-    let [direct, in_service, in_resource] = watches.map(|watch| watch.advice());
-    assert_eq!((direct, in_service), (None, None));
-    let advice = in_resource.unwrap_or_default();
+    let [unwrapped_advice, service_advice, resource_advice] = watches.map(|watch| watch.advice());
+    assert_eq!((unwrapped_advice, service_advice), (None, None));
+    let advice = resource_advice.unwrap_or_default();
     assert!(advice.contains("`restore`"), "{advice}");
 }
 
@@ -63,7 +73,7 @@ pub(crate) async fn a_participant_that_gets_its_nodes_name_forgets_nothing() {
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     participant.apply_outcome(commit(1)).await;
-    let (transaction, redo) = (t(1), participant.redo.clone());
+    let (transaction, redo) = (transaction_id(1), participant.redo.clone());
     assert_eq!(participant.prepare(2, INSERT).await, YES);
     drop(participant);
     let settings = Settings::new(server.config(), ClusterId(7));
@@ -72,7 +82,7 @@ pub(crate) async fn a_participant_that_gets_its_nodes_name_forgets_nothing() {
     assert!(rejection.contains("`start` once more"), "{rejection}");
 
     let mut participant = Participant::start(server.config()).await;
-    assert_eq!(participant.found_prepared().await, [t(2)]);
+    assert_eq!(participant.found_prepared().await, [transaction_id(2)]);
     participant.apply_outcome(commit(2)).await;
     participant.apply_outcome(commit(1)).await;
     let state = participant.resource.checkpoint();
@@ -108,7 +118,7 @@ pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() 
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     participant.apply_outcome(commit(1)).await;
     assert_eq!(participant.prepare(2, INSERT).await, YES);
-    let (transaction, redo) = (t(2), participant.redo.clone());
+    let (transaction, redo) = (transaction_id(2), participant.redo.clone());
     let replayed_commit = Event::Commit { transaction, redo };
     let mut state = participant.resource.checkpoint();
     drop(participant);
@@ -149,7 +159,7 @@ pub(crate) async fn a_promoted_standby_holds_the_transactions_prepared_under_sta
     let mut participant = Participant::start(server.config()).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    let (transaction, redo) = (t(1), participant.redo.clone());
+    let (transaction, redo) = (transaction_id(1), participant.redo.clone());
     drop(participant);
     server.kill();
     std::fs::write(server.socket_dir().join("data/standby.signal"), "").unwrap();
@@ -178,16 +188,16 @@ pub(crate) async fn a_promoted_standby_holds_the_transactions_prepared_under_sta
 /// start. Transactions that another participant prepares later belong to that one.
 pub(crate) async fn a_node_waits_for_the_transactions_prepared_under_start() {
     let server = Server::with_table().await;
-    let mut first = Participant::start(server.config()).await;
-    first.found_prepared().await;
-    assert_eq!(first.prepare(1, INSERT).await, YES);
-    let mut second = Participant::start_as(2, server.config()).await;
-    let rejection = rejection_reason(second.prepare(2, INSERT).await);
+    let mut first_participant = Participant::start(server.config()).await;
+    first_participant.found_prepared().await;
+    assert_eq!(first_participant.prepare(1, INSERT).await, YES);
+    let mut second_participant = Participant::start_as(2, server.config()).await;
+    let rejection = rejection_reason(second_participant.prepare(2, INSERT).await);
     assert!(rejection.contains("`start` once more"), "{rejection}");
-    first.apply_outcome(commit(1)).await;
-    assert_eq!(second.prepare(2, INSERT).await, YES);
-    assert_eq!(first.prepare(3, INSERT).await, YES);
-    assert_eq!(second.prepare(4, INSERT).await, YES);
-    second.apply_outcome(commit(2)).await;
+    first_participant.apply_outcome(commit(1)).await;
+    assert_eq!(second_participant.prepare(2, INSERT).await, YES);
+    assert_eq!(first_participant.prepare(3, INSERT).await, YES);
+    assert_eq!(second_participant.prepare(4, INSERT).await, YES);
+    second_participant.apply_outcome(commit(2)).await;
     assert_eq!(server.query_number("SELECT count(*) FROM t").await, 2);
 }

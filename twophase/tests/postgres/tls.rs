@@ -12,8 +12,8 @@ use twophase::postgres::{self, Postgres, Settings};
 /// Whether the connection is encrypted and has a client certificate, or the error.
 async fn connect(connection_string: &str) -> Result<(bool, bool), String> {
     let (config, tls) = postgres::parse(connection_string).unwrap();
-    let connected = config.connect(tls).await;
-    let (client, connection) = connected.map_err(|error| net_quic::explain(&error))?;
+    let connect_result = config.connect(tls).await;
+    let (client, connection) = connect_result.map_err(|error| net_quic::explain(&error))?;
     tokio::spawn(connection);
     let sql = "SELECT ssl, client_dn IS NOT NULL FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
     let row = client.query_one(sql, &[]).await.unwrap();
@@ -29,9 +29,9 @@ pub(crate) async fn each_sslmode_verifies_what_it_promises() {
         format!("postgresql://bank:secret@{host}:{port}/postgres?{query}")
     };
     let (certified_host, uncertified_host) = ("127.0.0.1", "localhost");
-    let verify_full = "sslmode=verify-full&sslrootcert=DIR/ca.pem";
+    let verify_full_query = "sslmode=verify-full&sslrootcert=DIR/ca.pem";
     for (host, query) in [
-        (certified_host, verify_full),
+        (certified_host, verify_full_query),
         (uncertified_host, "sslmode=verify-ca&sslrootcert=DIR/ca.pem"),
         (uncertified_host, "sslmode=require&channel_binding=require"),
         (uncertified_host, ""),
@@ -42,13 +42,14 @@ pub(crate) async fn each_sslmode_verifies_what_it_promises() {
             "{query}"
         );
     }
-    let mutual_tls_query = format!("{verify_full}&sslcert=DIR/client.pem&sslkey=DIR/client.key");
+    let mutual_tls_query =
+        format!("{verify_full_query}&sslcert=DIR/client.pem&sslkey=DIR/client.key");
     assert_eq!(
         connect(&url(certified_host, &mutual_tls_query)).await,
         Ok((true, true))
     );
     for (host, query, expected_error) in [
-        (uncertified_host, verify_full, "not valid for name"),
+        (uncertified_host, verify_full_query, "not valid for name"),
         (
             certified_host,
             "sslmode=verify-full&sslrootcert=DIR/other-ca.pem",
@@ -140,8 +141,9 @@ pub(crate) async fn self_signed_and_old_certificates_work_or_name_the_remedy() {
         server.process_mut().stop_with_signal("-INT");
         server.restart().await;
         for (host, expected) in ["127.0.0.1", "localhost"].into_iter().zip(results) {
-            let verify_full = format!("host={host} sslmode=verify-full sslrootcert=DIR/server.pem");
-            check(&verify_full, expected).await;
+            let verify_full_parameters =
+                format!("host={host} sslmode=verify-full sslrootcert=DIR/server.pem");
+            check(&verify_full_parameters, expected).await;
         }
         // The same subject with another key is not trusted.
         let previous_root_parameters = "sslmode=verify-ca sslrootcert=DIR/previous.pem";

@@ -46,8 +46,8 @@ pub(crate) async fn the_first_release_rejects_the_directories_of_participants() 
     let command = bank.nodes.command(&[]);
     let directory = Path::new(command.get_args().next().unwrap());
     let versions = [COORDINATOR, PAYER, PAYEE].map(|node| {
-        let identity = directory.join(format!("data-{node}/identity"));
-        fs::read(identity).unwrap()[12]
+        let identity_path = directory.join(format!("data-{node}/identity"));
+        fs::read(identity_path).unwrap()[12]
     });
     assert_eq!(versions, [1, 2, 2]);
 }
@@ -103,31 +103,31 @@ pub(crate) async fn the_coordinator_is_lost_for_good() {
     let payment = spawn_payment(&bank, "rent");
     wait_until("both are in doubt", async || {
         let has_ended = bank.nodes.has_ended(COORDINATOR);
-        let prepared = (
+        let prepared_counts = (
             bank.payer.prepared_count().await,
             bank.payee.prepared_count().await,
         );
-        if has_ended && prepared == (0, 0) {
+        if has_ended && prepared_counts == (0, 0) {
             // The coordinator dies before any participant receives a decision. The first decision
             // may be an abort, while the nodes are connecting.
             bank.kill(Victim::Node(COORDINATOR));
             bank.start_node(COORDINATOR, Some("decided:0".to_owned()));
         }
-        (has_ended && prepared == (1, 1)).then_some(())
+        (has_ended && prepared_counts == (1, 1)).then_some(())
     })
     .await;
     for node in ["2", "3"] {
         let in_doubt = bank.nodes.ask(&["in-doubt", node]).unwrap();
         let (transaction, _) = in_doubt.split_once(' ').unwrap();
-        let settle = ["settle", node, transaction, "commit"];
-        assert_eq!(bank.nodes.ask(&settle), Ok(String::new()));
+        let settle_args = ["settle", node, transaction, "commit"];
+        assert_eq!(bank.nodes.ask(&settle_args), Ok(String::new()));
     }
     wait_until("nothing is prepared", async || {
-        let prepared = (
+        let prepared_counts = (
             bank.payer.prepared_count().await,
             bank.payee.prepared_count().await,
         );
-        (prepared == (0, 0)).then_some(())
+        (prepared_counts == (0, 0)).then_some(())
     })
     .await;
 

@@ -128,9 +128,17 @@ impl Model for Machine {
 /// managers.
 #[test]
 fn the_state_count_matches_the_tla_model() {
-    for (managers, states) in [(3, 288), (5, 8_832), (7, 296_448)] {
-        let checker = Machine(managers).checker().threads(2).spawn_bfs().join();
+    for (manager_count, state_count) in [(3, 288), (5, 8_832), (7, 296_448)] {
+        let checker = Machine(manager_count)
+            .checker()
+            .threads(2)
+            .spawn_bfs()
+            .join();
         checker.assert_properties();
-        assert_eq!(checker.unique_state_count(), states, "{managers} managers");
+        assert_eq!(
+            checker.unique_state_count(),
+            state_count,
+            "{manager_count} managers"
+        );
     }
 }

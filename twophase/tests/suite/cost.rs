@@ -41,11 +41,11 @@ struct NodeCost {
     messages_sent: u64,
 }
 
-/// Runs one transaction over the nodes that are given a vote, among nodes 1 to `nodes`, after they
+/// Runs one transaction over the nodes that are given a vote, among nodes 1 to `node_count`, after they
 /// have exchanged greetings.
-fn measure_cost(nodes: usize, options: Options, votes: &[(u16, PlannedVote)]) -> Bill {
+fn measure_cost(node_count: usize, options: Options, votes: &[(u16, PlannedVote)]) -> Bill {
     let laboratory = Laboratory {
-        nodes,
+        nodes: node_count,
         options,
         delay: MESSAGE_DELAY,
         sync: SYNC_LATENCY,
@@ -54,7 +54,7 @@ fn measure_cost(nodes: usize, options: Options, votes: &[(u16, PlannedVote)]) ->
     };
     let votes = votes
         .iter()
-        .map(|(node, intent)| (NodeId(*node), intent.vote()));
+        .map(|(node, planned_vote)| (NodeId(*node), planned_vote.vote()));
     let votes: Vec<_> = votes.collect();
     laboratory
         .transact::<TwoPhase>(&votes)
@@ -89,11 +89,11 @@ fn cost_with_separate_coordinator(presumption: Presumption, votes: &[PlannedVote
     measure_cost(votes.len() + 1, options, &votes)
 }
 
-fn node_cost(records: u64, forced: u64, sent: u64) -> NodeCost {
+fn node_cost(records: u64, forced: u64, messages_sent: u64) -> NodeCost {
     NodeCost {
         records,
         forced,
-        messages_sent: sent,
+        messages_sent,
     }
 }
 
@@ -102,17 +102,17 @@ fn node_cost(records: u64, forced: u64, sent: u64) -> NodeCost {
 fn assert_costs(
     presumption: Presumption,
     votes: &[PlannedVote],
-    coordinator: NodeCost,
-    participants: &[NodeCost],
+    coordinator_cost: NodeCost,
+    participant_costs: &[NodeCost],
 ) {
     let cost = cost_with_separate_coordinator(presumption, votes);
     println!("{presumption:?} {votes:?}: {cost:?}");
     let counts = costs_per_node(&cost);
     assert_eq!(
-        counts[0], coordinator,
+        counts[0], coordinator_cost,
         "coordinator, {presumption:?} {votes:?}"
     );
-    assert_eq!(counts[1..], *participants, "{presumption:?} {votes:?}");
+    assert_eq!(counts[1..], *participant_costs, "{presumption:?} {votes:?}");
 }
 
 /// All participants commit updates. Each receives 2 messages and sends 2, or 1 if commit is presumed.
@@ -120,23 +120,23 @@ fn assert_costs(
 fn a_commit_has_the_cost_of_its_presumption() {
     for n in [2, 3, 5, 7] {
         let votes = vec![PlannedVote::Yes; n];
-        let sent = 2 * n as u64;
+        let messages_sent = 2 * n as u64;
         assert_costs(
             Presumption::Abort,
             &votes,
-            node_cost(2, 1, sent),
+            node_cost(2, 1, messages_sent),
             &vec![node_cost(2, 2, 2); n],
         );
         assert_costs(
             Presumption::Commit,
             &votes,
-            node_cost(2, 2, sent),
+            node_cost(2, 2, messages_sent),
             &vec![node_cost(2, 1, 1); n],
         );
         assert_costs(
             Presumption::Nothing,
             &votes,
-            node_cost(2, 1, sent),
+            node_cost(2, 1, messages_sent),
             &vec![node_cost(2, 2, 2); n],
         );
     }
@@ -147,10 +147,10 @@ fn a_commit_has_the_cost_of_its_presumption() {
 fn an_abort_has_the_cost_of_its_presumption() {
     let votes = [PlannedVote::Yes, PlannedVote::Yes, PlannedVote::No];
     let no_voter_cost = node_cost(0, 0, 1);
-    let participant_costs = |records, forced, sent| {
+    let participant_costs = |records, forced, messages_sent| {
         vec![
-            node_cost(records, forced, sent),
-            node_cost(records, forced, sent),
+            node_cost(records, forced, messages_sent),
+            node_cost(records, forced, messages_sent),
             no_voter_cost,
         ]
     };

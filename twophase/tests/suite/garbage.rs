@@ -13,7 +13,7 @@ use twophase::{Message, Options, Presumption, Record, Timer};
 /// Rewrites the whole log of `node`, in as many steps as that takes.
 fn rewrite_log(cluster: &mut Cluster, node: u16) {
     let last_lsn = cluster.node(node).last();
-    while (cluster.node(node).disk.keys().next()).is_some_and(|first| *first <= last_lsn) {
+    while (cluster.node(node).disk.keys().next()).is_some_and(|first_lsn| *first_lsn <= last_lsn) {
         cluster.input(node, Input::Reclaim(last_lsn.next()));
     }
 }
@@ -32,13 +32,13 @@ fn a_rewritten_log_recovers_the_same_state() {
         cluster.settle_without(&[3]);
         for node in [1, 2] {
             cluster.crash(node);
-            let before = cluster.node(node).protocol.status();
+            let status_before = cluster.node(node).protocol.status();
             rewrite_log(&mut cluster, node);
             cluster.crash(node);
-            let after = cluster.node(node).protocol.status();
-            assert_eq!(before.in_doubt, after.in_doubt);
-            assert_eq!(before.uncovered, after.uncovered);
-            assert_eq!(before.live, after.live);
+            let status_after = cluster.node(node).protocol.status();
+            assert_eq!(status_before.in_doubt, status_after.in_doubt);
+            assert_eq!(status_before.uncovered, status_after.uncovered);
+            assert_eq!(status_before.live, status_after.live);
         }
     }
 }
@@ -57,11 +57,11 @@ fn decide_heuristically_at_node_2(
         .remove(prepare_position.expect("it is asked"));
     let from = NodeId(1);
     cluster.input(2, Input::Receive { from, message });
-    let decide = Request::DecideByHand {
+    let decide_request = Request::DecideByHand {
         transaction,
         outcome,
     };
-    cluster.input(2, Input::Request(decide));
+    cluster.input(2, Input::Request(decide_request));
     transaction
 }
 
@@ -175,7 +175,7 @@ fn a_heuristic_decision_without_a_known_outcome_stays_heuristic_after_reclaiming
     cluster.refusing = vec![3];
     cluster.begin(1, &[1, 2, 3]);
     let transaction = decide_heuristically_at_node_2(&mut cluster, first(1), Outcome::Commit);
-    let undelivered: Vec<_> = cluster.network.drain(..).collect();
+    let undelivered_messages: Vec<_> = cluster.network.drain(..).collect();
     rewrite_log(&mut cluster, 2);
     cluster.crash(2);
     assert_eq!(
@@ -184,7 +184,7 @@ fn a_heuristic_decision_without_a_known_outcome_stays_heuristic_after_reclaiming
         "it is rebuilt"
     );
     assert_eq!(outcome_reported_by_2(&mut cluster, transaction), None);
-    cluster.network.extend(undelivered);
+    cluster.network.extend(undelivered_messages);
     cluster.settle();
     cluster.input(2, Input::Timer(Timer::Outcome(transaction)));
     cluster.settle();
@@ -202,7 +202,7 @@ fn a_heuristic_commit_that_a_checkpoint_covers_is_not_redelivered_after_reclaimi
         }
         cluster.begin(1, &[1, 2, 3]);
         let transaction = decide_heuristically_at_node_2(&mut cluster, first(1), Outcome::Commit);
-        let undelivered: Vec<_> = cluster.network.drain(..).collect();
+        let undelivered_messages: Vec<_> = cluster.network.drain(..).collect();
         let checkpoint_lsn = cluster.node(2).last().next();
         let state = Bytes::from_static(b"with it");
         cluster.input(2, Input::Request(Request::Checkpoint { state }));
@@ -210,7 +210,7 @@ fn a_heuristic_commit_that_a_checkpoint_covers_is_not_redelivered_after_reclaimi
         cluster.input(2, Input::Reclaim(checkpoint_lsn));
         cluster.crash(2);
         assert_eq!(cluster.outcome(2, transaction), None, "{actual_outcome:?}");
-        cluster.network.extend(undelivered);
+        cluster.network.extend(undelivered_messages);
         cluster.settle();
         cluster.input(2, Input::Timer(Timer::Outcome(transaction)));
         cluster.settle();
@@ -236,21 +236,21 @@ fn every_heuristic_decision_is_remembered_however_small_the_steps_are() {
         ..Options::default()
     };
     let mut cluster = cluster(3, &options);
-    let second = Transaction {
+    let second_transaction = Transaction {
         sequence: 2,
         ..first(1)
     };
     cluster.begin(1, &[1, 2, 3]);
     cluster.begin(2, &[1, 2, 3]);
-    for transaction in [first(1), second] {
+    for transaction in [first(1), second_transaction] {
         decide_heuristically_at_node_2(&mut cluster, transaction, Outcome::Abort);
     }
-    let undelivered: Vec<_> = cluster.network.drain(..).collect();
+    let undelivered_messages: Vec<_> = cluster.network.drain(..).collect();
     rewrite_log(&mut cluster, 2);
     cluster.crash(2);
-    cluster.network.extend(undelivered);
+    cluster.network.extend(undelivered_messages);
     cluster.settle();
-    for transaction in [first(1), second] {
+    for transaction in [first(1), second_transaction] {
         cluster.input(2, Input::Timer(Timer::Outcome(transaction)));
         cluster.settle();
     }

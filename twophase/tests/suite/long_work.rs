@@ -21,8 +21,8 @@ const TIME_PER_BYTE: Duration = Duration::from_micros(1);
 /// 1 MiB for each node.
 fn large_work(nodes: &[u16]) -> Vec<(NodeId, Bytes)> {
     let work = Bytes::from(vec![7; 1 << 20]);
-    let parts = nodes.iter().map(|node| (NodeId(*node), work.clone()));
-    parts.collect()
+    let work_by_participant = nodes.iter().map(|node| (NodeId(*node), work.clone()));
+    work_by_participant.collect()
 }
 
 /// Three nodes on slow links. Their resources store the outcomes themselves.
@@ -85,9 +85,9 @@ fn consecutive_large_transactions_commit_over_a_slow_link() {
         let mut cluster = slow_cluster();
         for round in 1..=10 {
             let (token, work) = (Token(round), large_work(participants));
-            let begin = Request::Begin { token, work };
+            let begin_request = Request::Begin { token, work };
             let ended_before = outcomes(&cluster).len();
-            cluster.ask(1, begin);
+            cluster.ask(1, begin_request);
             run_until(&mut cluster, |c| outcomes(c).len() > ended_before);
         }
         assert_eq!(outcomes(&cluster), [Outcome::Commit; 10]);
@@ -117,8 +117,8 @@ fn large_work_is_resent_when_a_lost_connection_is_restored() {
     for participants in [&[2][..], &[2, 3]] {
         let mut cluster = slow_cluster();
         let (token, work) = (Token(1), large_work(participants));
-        let begin = Request::Begin { token, work };
-        cluster.ask(1, begin);
+        let begin_request = Request::Begin { token, work };
+        cluster.ask(1, begin_request);
         run_until(&mut cluster, |c| {
             work_messages_sent(c) >= participants.len()
         });
@@ -162,8 +162,8 @@ fn a_burst_of_large_work_is_rejected() {
     }
     assert_eq!((out.requests.len(), out.answers.len()), (32, 0));
     service.call(Time::ZERO, call(33), &mut out);
-    let busy = Answer::Refused(Refusal::Busy);
-    assert_eq!(out.answers, [(CallId(33), busy)]);
+    let busy_response = Answer::Refused(Refusal::Busy);
+    assert_eq!(out.answers, [(CallId(33), busy_response)]);
     // The call's outcome may never be reported, because the coordinator may have moved to another
     // machine.
     service.abandon(Time::ZERO, CallId(1), &mut out);

@@ -23,11 +23,11 @@ fn options(presumption: Presumption) -> Options {
 /// A cluster whose coordinator is node 1.
 fn explore(
     options: &Options,
-    nodes: u16,
+    node_count: u16,
     bounds: Bounds,
     requests: &[(NodeId, Request)],
 ) -> Exploration {
-    let world = world::<TwoPhase>(options, nodes, bounds, requests);
+    let world = world::<TwoPhase>(options, node_count, bounds, requests);
     world.expect("the options fit").explore()
 }
 
@@ -136,8 +136,8 @@ mod planted {
             ..options(presumption)
         };
         let highest_node = requests.iter().map(|(node, _)| node.0).max();
-        let nodes = highest_node.unwrap_or_default();
-        let report = explore(&options, nodes, bounds, requests);
+        let node_count = highest_node.unwrap_or_default();
+        let report = explore(&options, node_count, bounds, requests);
         eprintln!("{fault:?}: {report}");
         assert!(report.counterexample.is_some(), "{fault:?}: {report}");
     }

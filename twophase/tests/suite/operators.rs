@@ -47,6 +47,6 @@ fn a_heuristic_decision_is_acknowledged_when_it_is_on_disk() {
     for event in participant.events.drain(..) {
         service.event(Time::ZERO, event, &mut out);
     }
-    let acknowledged = Answer::Done(encode(&Told::Heard {}));
-    assert_eq!(out.answers, [(CallId(1), acknowledged)]);
+    let acknowledgement = Answer::Done(encode(&Told::Heard {}));
+    assert_eq!(out.answers, [(CallId(1), acknowledgement)]);
 }

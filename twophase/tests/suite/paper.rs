@@ -15,9 +15,12 @@ fn a_transaction_that_waits_for_a_coordinator_is_shown_as_in_doubt() {
     let mut cluster = cluster(3, &options_for(Presumption::Abort));
     cluster.begin(1, &[1, 2, 3]);
     while cluster.deliver_to(2) {}
-    let while_in_doubt = cluster.node(2).protocol.unresolved().expect("it commits");
-    assert_eq!((while_in_doubt.in_doubt, while_in_doubt.damage), (1, 0));
-    assert!(while_in_doubt.since.is_some());
+    let unresolved_before = cluster.node(2).protocol.unresolved().expect("it commits");
+    assert_eq!(
+        (unresolved_before.in_doubt, unresolved_before.damage),
+        (1, 0)
+    );
+    assert!(unresolved_before.since.is_some());
     cluster.settle();
     let unresolved = cluster.node(2).protocol.unresolved().expect("it commits");
     assert_eq!((unresolved.in_doubt, unresolved.since), (0, None));
@@ -30,11 +33,15 @@ fn a_transaction_that_an_operator_decided_is_no_longer_listed_as_in_doubt() {
     cluster.begin(1, &[1, 2, 3]);
     cluster.begin(2, &[1, 2, 3]);
     while cluster.deliver_to(2) {}
-    let [decided, undecided, unknown] = [1, 2, 9].map(|sequence| Transaction {
+    let [
+        decided_transaction,
+        undecided_transaction,
+        unknown_transaction,
+    ] = [1, 2, 9].map(|sequence| Transaction {
         sequence,
         ..first(1)
     });
-    for transaction in [decided, unknown] {
+    for transaction in [decided_transaction, unknown_transaction] {
         let outcome = Outcome::Commit;
         cluster.ask(
             2,
@@ -47,21 +54,25 @@ fn a_transaction_that_an_operator_decided_is_no_longer_listed_as_in_doubt() {
     let token = Token(7);
     cluster.ask(2, Request::ListInDoubt { token });
     for _ in 0..3 {
-        for transaction in [decided, undecided] {
+        for transaction in [decided_transaction, undecided_transaction] {
             cluster.expire(2, Timer::Outcome(transaction));
         }
     }
-    let (mut listed, mut blocked) = (Vec::new(), Vec::new());
+    let (mut listed_transactions, mut blocked_transactions) = (Vec::new(), Vec::new());
     for event in &cluster.node(2).events {
         match event {
             Event::InDoubt { transactions, .. } => {
-                listed.extend(transactions.iter().map(|(transaction, _)| *transaction));
+                listed_transactions
+                    .extend(transactions.iter().map(|(transaction, _)| *transaction));
             }
-            Event::Blocked { transaction, .. } => blocked.push(*transaction),
+            Event::Blocked { transaction, .. } => blocked_transactions.push(*transaction),
             _ => {}
         }
     }
-    assert_eq!((listed, blocked), (vec![undecided], vec![undecided]));
+    assert_eq!(
+        (listed_transactions, blocked_transactions),
+        (vec![undecided_transaction], vec![undecided_transaction])
+    );
     let status = cluster.node(2).protocol.status();
     assert_eq!(
         status.in_doubt.len(),
@@ -82,13 +93,13 @@ fn tp18_a_timeout_and_the_last_yes_race_in_both_orders() {
             let mut cluster = cluster(3, &options);
             cluster.begin(1, &[2, 3]);
             while cluster.deliver_to(2) || cluster.deliver_to(3) {}
-            let timeout = Input::Timer(Timer::Votes(first(1)));
+            let timeout_input = Input::Timer(Timer::Votes(first(1)));
             cluster.deliver_to(1);
             if vote_is_first {
                 cluster.deliver_to(1);
-                cluster.input(1, timeout);
+                cluster.input(1, timeout_input);
             } else {
-                cluster.input(1, timeout);
+                cluster.input(1, timeout_input);
                 cluster.deliver_to(1);
             }
             cluster.settle();
@@ -142,8 +153,8 @@ fn a_missing_vote_aborts_in_time() {
         cluster.settle_without(&[3]);
     }
     let node = NodeId(3);
-    let timeout = AbortReason::Timeout { node };
-    assert_eq!(cluster.answer(1), Some((Outcome::Abort, timeout)));
+    let timeout_reason = AbortReason::Timeout { node };
+    assert_eq!(cluster.answer(1), Some((Outcome::Abort, timeout_reason)));
     assert_eq!(cluster.outcome(2, first(1)), Some(Outcome::Abort));
 }
 

@@ -163,7 +163,7 @@ impl Resource for UniqueNameResource {
 
 /// A coordinator, and two participants.
 struct TestCluster {
-    running: BTreeMap<NodeId, RunningNode<TwoPhase>>,
+    running_nodes: BTreeMap<NodeId, RunningNode<TwoPhase>>,
     gated_resource: UniqueNameResource,
     dir: TestDir,
 }
@@ -171,18 +171,18 @@ struct TestCluster {
 impl TestCluster {
     /// The test controls when the resource of [`GATED_PARTICIPANT`] responds.
     async fn start() -> Self {
-        let mut nodes = Self {
-            running: BTreeMap::new(),
+        let mut cluster = Self {
+            running_nodes: BTreeMap::new(),
             gated_resource: UniqueNameResource::default(),
             dir: TestDir::new(3),
         };
-        let gated_resource = nodes.gated_resource.clone();
-        nodes.start_node(COORDINATOR, NoResource::default()).await;
-        nodes
+        let gated_resource = cluster.gated_resource.clone();
+        cluster.start_node(COORDINATOR, NoResource::default()).await;
+        cluster
             .start_node(FIRST_PARTICIPANT, UniqueNameResource::default())
             .await;
-        nodes.start_node(GATED_PARTICIPANT, gated_resource).await;
-        nodes
+        cluster.start_node(GATED_PARTICIPANT, gated_resource).await;
+        cluster
     }
 
     async fn start_node(&mut self, node: NodeId, resource: impl Resource + 'static) {
@@ -192,8 +192,9 @@ impl TestCluster {
         // A participant in doubt would ask the one that is held up, which would abort the transaction.
         settings.protocol.inquire = TIMEOUT / 6;
         let service = ExternalService::new(Some(COORDINATOR), resource, 64, 64);
-        let running = node::start_with(settings, |_, _, _, _| Box::new(service)).await;
-        self.running.insert(node, running.expect("it starts"));
+        let start_result = node::start_with(settings, |_, _, _, _| Box::new(service)).await;
+        self.running_nodes
+            .insert(node, start_result.expect("it starts"));
     }
 
     fn client(&self) -> Client {
@@ -207,8 +208,8 @@ impl TestCluster {
         description: &str,
         condition: impl Fn(&Counts) -> bool,
     ) {
-        let running = &self.running[&node];
-        until(description, || condition(&running.counts())).await;
+        let running_node = &self.running_nodes[&node];
+        until(description, || condition(&running_node.counts())).await;
     }
 }
 
@@ -218,21 +219,21 @@ fn work(name: &'static str) -> [(NodeId, &'static str); 2] {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_learns_the_outcome_of_its_transaction() {
-    let nodes = TestCluster::start().await;
-    let client = nodes.client();
+    let cluster = TestCluster::start().await;
+    let client = cluster.client();
     let transactions = client.transactions(COORDINATOR).with_timeout(TIMEOUT);
-    let committed = transactions.commit(work("rent")).await;
-    let committed = committed.expect("it is the first of this name");
-    let outcome = transactions.outcome(committed).await;
+    let commit_result = transactions.commit(work("rent")).await;
+    let committed_transaction = commit_result.expect("it is the first of this name");
+    let outcome = transactions.outcome(committed_transaction).await;
     assert_eq!(outcome, Ok(Some(Outcome::Commit)));
 
-    let aborted = transactions.commit(work("rent")).await;
+    let repeat_result = transactions.commit(work("rent")).await;
     let Err(TransactionError::Aborted {
         transaction,
         reason,
-    }) = aborted
+    }) = repeat_result
     else {
-        panic!("{aborted:?}");
+        panic!("{repeat_result:?}");
     };
     // The participants may not have learned yet that the first transaction is committed.
     assert!(
@@ -243,33 +244,39 @@ async fn a_client_learns_the_outcome_of_its_transaction() {
     assert_eq!(outcome, Ok(Some(Outcome::Abort)));
 
     let non_member = NodeId(9);
-    let not_a_member = transactions.commit([(non_member, "food")]).await;
-    assert_eq!(not_a_member, Err(TransactionError::Participants));
-    let at_participant = client
+    let invalid_participant_result = transactions.commit([(non_member, "food")]).await;
+    assert_eq!(
+        invalid_participant_result,
+        Err(TransactionError::Participants)
+    );
+    let result_at_participant = client
         .transactions(FIRST_PARTICIPANT)
         .commit(work("food"))
         .await;
     let refusal = Refusal::NotLeader(Some(COORDINATOR));
-    assert_eq!(at_participant, Err(TransactionError::Refused(refusal)));
-    let at_non_member = client.transactions(non_member).commit(work("food")).await;
-    let unreachable = CallError::UnknownNode(non_member);
     assert_eq!(
-        at_non_member,
-        Err(TransactionError::Unreachable(unreachable))
+        result_at_participant,
+        Err(TransactionError::Refused(refusal))
+    );
+    let result_at_non_member = client.transactions(non_member).commit(work("food")).await;
+    let call_error = CallError::UnknownNode(non_member);
+    assert_eq!(
+        result_at_non_member,
+        Err(TransactionError::Unreachable(call_error))
     );
 }
 
 /// The client gives up, but the transaction continues. Its name keeps it from being executed twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn work_whose_outcome_is_unknown_is_done_once() {
-    let nodes = TestCluster::start().await;
-    let transactions = nodes.client().transactions(COORDINATOR);
+    let cluster = TestCluster::start().await;
+    let transactions = cluster.client().transactions(COORDINATOR);
     let transactions = transactions.with_timeout(TIMEOUT);
     // From here on the nodes are connected, so messages arrive.
-    let first = transactions.commit(work("rent")).await;
-    first.expect("all participants can");
+    let first_result = transactions.commit(work("rent")).await;
+    first_result.expect("all participants can");
 
-    let gated_resource = &nodes.gated_resource;
+    let gated_resource = &cluster.gated_resource;
     gated_resource.hold(|event| matches!(event, Event::Prepare { .. }));
     let short_timeout_client = transactions
         .clone()
@@ -298,34 +305,34 @@ async fn work_whose_outcome_is_unknown_is_done_once() {
 /// notice only when all new transactions are rejected.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outcome_that_is_not_applied_is_counted() {
-    let nodes = TestCluster::start().await;
-    let transactions = nodes.client().transactions(COORDINATOR);
-    let gated_resource = &nodes.gated_resource;
+    let cluster = TestCluster::start().await;
+    let transactions = cluster.client().transactions(COORDINATOR);
+    let gated_resource = &cluster.gated_resource;
     gated_resource.hold(|event| matches!(event, Event::Commit { .. }));
     let transaction = transactions.commit(work("rent")).await;
     let transaction = transaction.expect("all participants can");
     let has_unconfirmed = |counts: &Counts| counts.unconfirmed_ns > 0;
-    nodes
+    cluster
         .wait_for_counts(COORDINATOR, "an outcome waits", has_unconfirmed)
         .await;
 
     gated_resource.mark_unsettled(transaction);
     let is_listed = |counts: &Counts| counts.unsettled == 1;
-    nodes
+    cluster
         .wait_for_counts(GATED_PARTICIPANT, "it is listed", is_listed)
         .await;
     let in_doubt = transactions.in_doubt(GATED_PARTICIPANT).await;
     assert_eq!(in_doubt, Ok(vec![(transaction, Vec::new())]));
-    let settled = transactions.settle(GATED_PARTICIPANT, transaction, Outcome::Commit);
-    assert_eq!(settled.await, Ok(()));
+    let settle_future = transactions.settle(GATED_PARTICIPANT, transaction, Outcome::Commit);
+    assert_eq!(settle_future.await, Ok(()));
     let is_settled = |counts: &Counts| counts.unsettled == 0;
-    nodes
+    cluster
         .wait_for_counts(GATED_PARTICIPANT, "it is settled", is_settled)
         .await;
 
     gated_resource.release();
     let is_confirmed = |counts: &Counts| counts.unconfirmed_ns == 0;
-    nodes
+    cluster
         .wait_for_counts(COORDINATOR, "nothing waits", is_confirmed)
         .await;
 }
@@ -342,15 +349,15 @@ async fn a_wrong_decision_of_an_operator_is_listed_until_it_is_settled_once_more
 
 /// Node 2 commits by a heuristic decision, and the other participant votes no.
 async fn check_wrong_heuristic_decision(settles_again: bool) {
-    let nodes = TestCluster::start().await;
-    let transactions = nodes.client().transactions(COORDINATOR);
+    let cluster = TestCluster::start().await;
+    let transactions = cluster.client().transactions(COORDINATOR);
     let transactions = transactions.with_timeout(TIMEOUT);
-    let gated_resource = &nodes.gated_resource;
+    let gated_resource = &cluster.gated_resource;
     gated_resource.state().committed.insert("rent".into());
     gated_resource.hold(|event| matches!(event, Event::Prepare { .. }));
     let commit_client = transactions.clone();
     let commit_task = tokio::spawn(async move { commit_client.commit(work("rent")).await });
-    let prepared = async {
+    let wait_for_in_doubt = async {
         loop {
             let in_doubt = transactions.in_doubt(FIRST_PARTICIPANT).await;
             if let [(transaction, _)] = in_doubt.expect("it responds")[..] {
@@ -358,21 +365,24 @@ async fn check_wrong_heuristic_decision(settles_again: bool) {
             }
         }
     };
-    let transaction = timeout(TIMEOUT, prepared).await;
+    let transaction = timeout(TIMEOUT, wait_for_in_doubt).await;
     let transaction = transaction.expect("it can do the work");
-    let settled = transactions.settle(FIRST_PARTICIPANT, transaction, Outcome::Commit);
-    assert_eq!(settled.await, Ok(()));
+    let settle_future = transactions.settle(FIRST_PARTICIPANT, transaction, Outcome::Commit);
+    assert_eq!(settle_future.await, Ok(()));
     gated_resource.release();
-    let aborted = commit_task.await.expect("it does not panic");
-    assert!(matches!(aborted, Err(TransactionError::Aborted { .. })));
+    let commit_result = commit_task.await.expect("it does not panic");
+    assert!(matches!(
+        commit_result,
+        Err(TransactionError::Aborted { .. })
+    ));
 
     let has_damage = |counts: &Counts| counts.damage == 1 && counts.unsettled == 1;
-    nodes
+    cluster
         .wait_for_counts(FIRST_PARTICIPANT, "the damage counts", has_damage)
         .await;
     // Retry, as a client would after a lost response.
-    let repeated = transactions.settle(FIRST_PARTICIPANT, transaction, Outcome::Commit);
-    assert_eq!(repeated.await, Ok(()));
+    let repeated_settle = transactions.settle(FIRST_PARTICIPANT, transaction, Outcome::Commit);
+    assert_eq!(repeated_settle.await, Ok(()));
     let in_doubt = transactions.in_doubt(FIRST_PARTICIPANT).await;
     assert_eq!(in_doubt, Ok(vec![(transaction, Vec::new())]));
     let acknowledge_result = match settles_again {
@@ -389,7 +399,7 @@ async fn check_wrong_heuristic_decision(settles_again: bool) {
     };
     assert_eq!(acknowledge_result, Ok(()));
     let is_damage_cleared = |counts: &Counts| counts.damage == 0 && counts.unsettled == 0;
-    nodes
+    cluster
         .wait_for_counts(FIRST_PARTICIPANT, "it is acknowledged", is_damage_cleared)
         .await;
 }

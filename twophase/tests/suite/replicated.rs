@@ -52,7 +52,7 @@ fn the_text_of_a_status_shows_all_parts_of_a_machine() {
 }
 
 struct TestCluster {
-    running: BTreeMap<NodeId, RunningNode<Replicated>>,
+    running_nodes: BTreeMap<NodeId, RunningNode<Replicated>>,
     first_resource: UniqueNameResource,
     second_resource: UniqueNameResource,
     dir: TestDir,
@@ -60,20 +60,26 @@ struct TestCluster {
 
 impl TestCluster {
     async fn start() -> Self {
-        let mut nodes = Self {
-            running: BTreeMap::new(),
+        let mut cluster = Self {
+            running_nodes: BTreeMap::new(),
             first_resource: UniqueNameResource::default(),
             second_resource: UniqueNameResource::default(),
             dir: TestDir::new(5),
         };
-        let (first_resource, second_resource) =
-            (nodes.first_resource.clone(), nodes.second_resource.clone());
-        nodes.start_node(FIRST_PARTICIPANT, first_resource).await;
-        nodes.start_node(SECOND_PARTICIPANT, second_resource).await;
+        let (first_resource, second_resource) = (
+            cluster.first_resource.clone(),
+            cluster.second_resource.clone(),
+        );
+        cluster.start_node(FIRST_PARTICIPANT, first_resource).await;
+        cluster
+            .start_node(SECOND_PARTICIPANT, second_resource)
+            .await;
         for node in 3..=5 {
-            nodes.start_node(NodeId(node), NoResource::default()).await;
+            cluster
+                .start_node(NodeId(node), NoResource::default())
+                .await;
         }
-        nodes
+        cluster
     }
 
     async fn start_node(&mut self, node: NodeId, resource: impl Resource + 'static) {
@@ -83,8 +89,9 @@ impl TestCluster {
         settings.protocol.outer.vote_rounds = u32::MAX;
         // An election would abort the transaction in flight.
         settings.protocol.group.election_timeout = Duration::from_secs(2)..=Duration::from_secs(3);
-        let running = self.dir.start_participant_with(settings, resource).await;
-        self.running.insert(node, running.expect("it starts"));
+        let start_result = self.dir.start_participant_with(settings, resource).await;
+        self.running_nodes
+            .insert(node, start_result.expect("it starts"));
     }
 
     fn transactions(&self) -> Transactions {
@@ -94,12 +101,12 @@ impl TestCluster {
 
     /// Stops the coordinator's machine permanently.
     fn stop_coordinator(&mut self) {
-        let as_leader = |(node, running): (&NodeId, &RunningNode<Replicated>)| {
-            (running.status().leader == Some(*node)).then_some(*node)
+        let as_leader = |(node, running_node): (&NodeId, &RunningNode<Replicated>)| {
+            (running_node.status().leader == Some(*node)).then_some(*node)
         };
-        let leader = self.running.iter().find_map(as_leader);
+        let leader = self.running_nodes.iter().find_map(as_leader);
         let leader = leader.expect("it has just responded");
-        self.running.remove(&leader);
+        self.running_nodes.remove(&leader);
     }
 }
 
@@ -109,12 +116,15 @@ fn work(name: &'static str) -> [(NodeId, &'static str); 2] {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_continue_when_the_machine_of_the_coordinator_is_lost() {
-    let mut nodes = TestCluster::start().await;
-    let transactions = nodes.transactions();
-    let rent = transactions.commit(work("rent")).await;
-    rent.expect("all participants can");
-    let not_a_machine = transactions.commit([(HOSTED, "rent")]).await;
-    assert_eq!(not_a_machine, Err(TransactionError::Participants));
+    let mut cluster = TestCluster::start().await;
+    let transactions = cluster.transactions();
+    let commit_result = transactions.commit(work("rent")).await;
+    commit_result.expect("all participants can");
+    let invalid_participant_result = transactions.commit([(HOSTED, "rent")]).await;
+    assert_eq!(
+        invalid_participant_result,
+        Err(TransactionError::Participants)
+    );
     let foreign_transaction = Transaction {
         coordinator: FIRST_PARTICIPANT,
         boot: Boot(1),
@@ -122,7 +132,7 @@ async fn transactions_continue_when_the_machine_of_the_coordinator_is_lost() {
     };
     assert_eq!(transactions.outcome(foreign_transaction).await, Ok(None));
 
-    nodes.stop_coordinator();
+    cluster.stop_coordinator();
     let transactions = transactions.with_timeout(ATTEMPT_TIMEOUT);
     let retry_commit = async {
         loop {
@@ -135,9 +145,9 @@ async fn transactions_continue_when_the_machine_of_the_coordinator_is_lost() {
             }
         }
     };
-    let committed = timeout(TIMEOUT, retry_commit).await;
-    assert_eq!(committed, Ok(()), "the next coordinator commits nothing");
-    for resource in [&nodes.first_resource, &nodes.second_resource] {
+    let retry_result = timeout(TIMEOUT, retry_commit).await;
+    assert_eq!(retry_result, Ok(()), "the next coordinator commits nothing");
+    for resource in [&cluster.first_resource, &cluster.second_resource] {
         let has_committed = || resource.state().committed.iter().any(|name| name == "food");
         until("both have committed", has_committed).await;
     }
@@ -153,9 +163,9 @@ async fn a_coordinator_that_is_shut_down_hands_over_to_one_with_a_later_epoch() 
     let first_leadership = leader_watch.wait_for(|(_, leader)| leader.is_some()).await;
     let (old_epoch, leader) = *first_leadership.expect("it runs");
     let node_index = nodes.iter().position(|node| Some(node.node()) == leader);
-    let running = nodes.remove(node_index.expect("one of them leads"));
-    let leader_watch = running.watch().led();
-    running.shutdown().await.expect("nothing is broken");
+    let old_leader = nodes.remove(node_index.expect("one of them leads"));
+    let leader_watch = old_leader.watch().led();
+    old_leader.shutdown().await.expect("nothing is broken");
     // Without a transfer, the next coordinator would be elected only after this one has stopped.
     let (epoch, next_leader) = *leader_watch.borrow();
     assert!(
@@ -168,15 +178,15 @@ async fn a_coordinator_that_is_shut_down_hands_over_to_one_with_a_later_epoch() 
 /// The client has learned of the commit, but one participant has not.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outcome_outlives_the_machine_that_decided_it() {
-    let mut nodes = TestCluster::start().await;
-    let transactions = nodes.transactions();
-    let second_resource = nodes.second_resource.clone();
+    let mut cluster = TestCluster::start().await;
+    let transactions = cluster.transactions();
+    let second_resource = cluster.second_resource.clone();
     second_resource.hold(|event| matches!(event, Event::Commit { .. }));
     let transaction = transactions.commit(work("rent")).await;
     let transaction = transaction.expect("all participants can");
-    nodes.stop_coordinator();
+    cluster.stop_coordinator();
     // An operator's query, which has only the transaction ID.
-    let client = nodes.dir.client().expect("its certificate is there");
+    let client = cluster.dir.client().expect("its certificate is there");
     let transactions = client.transactions(transaction.coordinator);
     let transactions = transactions.with_timeout(ATTEMPT_TIMEOUT);
     let final_outcome = async {
@@ -215,11 +225,11 @@ impl Scenario {
         scenario
     }
 
-    fn with_replicas(replicas: usize) -> Self {
+    fn with_replicas(replica_count: usize) -> Self {
         let laboratory = Laboratory {
             nodes: 5,
             options: Options::<ReplicatedCoordinator<Raft>> {
-                replicas: Some(replicas),
+                replicas: Some(replica_count),
                 ..Options::default()
             },
             settle: Duration::from_secs(2),
@@ -237,19 +247,19 @@ impl Scenario {
 
     fn begin_transaction(&mut self, participants: [NodeId; 2]) {
         let work = participants.map(|node| (node, Bytes::from("rent")));
-        let begin = Request::Begin {
+        let begin_request = Request::Begin {
             token: Token(1),
             work: Vec::from(work),
         };
-        self.request(self.coordinator, begin);
+        self.request(self.coordinator, begin_request);
     }
 
     /// Runs a transaction for `duration`, and returns whether both participants have committed it.
     fn commits_within(&mut self, participants: [NodeId; 2], duration: Duration) -> bool {
         self.outcomes.clear();
         self.begin_transaction(participants);
-        let end = self.world.now() + duration;
-        while self.world.next().is_some_and(|next| next <= end) {
+        let deadline = self.world.now() + duration;
+        while self.world.next().is_some_and(|next| next <= deadline) {
             self.step();
         }
         self.outcomes.values().eq(&[Outcome::Commit; 2])
@@ -308,8 +318,8 @@ fn no_participant_stays_in_doubt_at_whatever_step_the_coordinator_is_lost() {
         scenario
             .world
             .crash(Scenario::node_index(scenario.coordinator), None);
-        let end = scenario.world.now() + Duration::from_secs(10);
-        while scenario.world.next().is_some_and(|next| next <= end) {
+        let deadline = scenario.world.now() + Duration::from_secs(10);
+        while scenario.world.next().is_some_and(|next| next <= deadline) {
             scenario.step();
         }
         let in_doubt = &scenario.in_doubt;
@@ -325,13 +335,13 @@ fn no_participant_stays_in_doubt_at_whatever_step_the_coordinator_is_lost() {
 #[test]
 fn transactions_commit_with_any_one_link_cut() {
     let (detection_timeout, relayed_timeout) = (Duration::from_secs(2), Duration::from_millis(300));
-    let nodes = || (1..=5).map(NodeId);
-    for replicas in [1, 3, 5] {
-        let mut scenario = Scenario::with_replicas(replicas);
-        let links = nodes().flat_map(|from| nodes().map(move |to| (from, to)));
+    let node_ids = || (1..=5).map(NodeId);
+    for replica_count in [1, 3, 5] {
+        let mut scenario = Scenario::with_replicas(replica_count);
+        let links = node_ids().flat_map(|from| node_ids().map(move |to| (from, to)));
         for (from, to) in links.filter(|(from, to)| from != to) {
             for cuts in [&[(from, to)][..], &[(from, to), (to, from)]] {
-                let case = format!("{replicas} replicas, cuts {cuts:?}");
+                let case = format!("{replica_count} replicas, cuts {cuts:?}");
                 for (from, to) in cuts {
                     scenario.world.cut(*from, *to);
                 }
@@ -372,8 +382,8 @@ fn a_machine_reports_that_it_no_longer_coordinates() {
         world.cut(leader, other);
         world.cut(other, leader);
     }
-    let end = world.now() + Duration::from_secs(5);
-    while world.next().is_some_and(|next| next <= end) {
+    let deadline = world.now() + Duration::from_secs(5);
+    while world.next().is_some_and(|next| next <= deadline) {
         world.step().expect("every promise holds");
     }
     let mut events = world.take_told();
@@ -386,16 +396,16 @@ fn a_machine_reports_that_it_no_longer_coordinates() {
             }
         )
     });
-    let nodes: Vec<_> = events.into_iter().map(|(node, _)| node).collect();
-    assert_eq!(nodes, [leader]);
+    let reporting_nodes: Vec<_> = events.into_iter().map(|(node, _)| node).collect();
+    assert_eq!(reporting_nodes, [leader]);
 }
 
 /// Otherwise these calls would wait forever, and eventually crowd out others.
 #[test]
 fn calls_to_a_coordinator_that_has_moved_get_a_response() {
     let work = vec![(FIRST_PARTICIPANT, "rent".into())];
-    let external = ExternalService::new(None, NoResource::default(), 1, 1);
-    assert_responds_after_coordinator_moves(external, &encode(&Ask::Begin { work }));
+    let external_service = ExternalService::new(None, NoResource::default(), 1, 1);
+    assert_responds_after_coordinator_moves(external_service, &encode(&Ask::Begin { work }));
 
     let limits = Limits {
         calls_max: 1,

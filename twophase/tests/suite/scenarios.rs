@@ -34,7 +34,7 @@ fn an_outcome_lost_in_a_crash_does_not_satisfy_an_expectation() {
         expect outcome T commit at b
         restart b
         expect locked b T";
-    let play = |text: &str| play_with::<TwoPhase, CommitWords>(text, &Options::set);
+    let play = |script: &str| play_with::<TwoPhase, CommitWords>(script, &Options::set);
     let last_step = "expect outcome T commit at b";
     let error = play(&format!("{prelude}\n{last_step}")).expect_err("it is in doubt");
     assert_eq!(error.text, last_step, "{}", error.reason);
@@ -43,7 +43,7 @@ fn an_outcome_lost_in_a_crash_does_not_satisfy_an_expectation() {
 
 #[test]
 fn a_failed_sync_ends_a_pause_and_the_sync_in_flight() {
-    let text = "nodes 3
+    let script = "nodes 3
         deliver all
         begin a T b c
         disk b takes 50ms
@@ -56,7 +56,7 @@ fn a_failed_sync_ends_a_pause_and_the_sync_in_flight() {
         pause b
         resume b
         pass 200ms";
-    play_with::<TwoPhase, CommitWords>(text, &Options::set).expect("b runs after its restart");
+    play_with::<TwoPhase, CommitWords>(script, &Options::set).expect("b runs after its restart");
 }
 
 /// The coordinator aborts while the link is cut, and has no reason to send anything when it is back. The next inquiries were up
@@ -64,7 +64,7 @@ fn a_failed_sync_ends_a_pause_and_the_sync_in_flight() {
 #[test]
 fn locks_are_released_soon_after_a_cut_of_half_a_minute() {
     for seed in 1..=8 {
-        let text = format!(
+        let script = format!(
             "nodes 3
             seed {seed}
             deliver all
@@ -86,7 +86,7 @@ fn locks_are_released_soon_after_a_cut_of_half_a_minute() {
             expect free b V"
         );
         let result =
-            play_with::<TwoPhase, CommitWords>(&format!("{text}\npass 1ms"), &Options::set);
+            play_with::<TwoPhase, CommitWords>(&format!("{script}\npass 1ms"), &Options::set);
         result.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
 }
@@ -97,8 +97,8 @@ fn locks_are_released_soon_after_a_cut_of_half_a_minute() {
 fn a_coordinator_that_has_moved_owes_no_response() {
     fn check<W: Words<TwoPhase>>() {
         let mut words = W::default();
-        let begin = words.request(&["begin", "a", "T", "b"]);
-        assert!(matches!(begin, Some(Ok(_))));
+        let begin_request = words.request(&["begin", "a", "T", "b"]);
+        assert!(matches!(begin_request, Some(Ok(_))));
         assert_eq!(words.waiting(), 1);
         let moved_event = Event::Rejected {
             token: COORDINATOR_MOVED,
@@ -116,16 +116,16 @@ fn a_commit_that_a_restart_does_not_redeliver_is_lost() {
     fn check<W: Words<TwoPhase>>() {
         let (a, b, transaction) = (NodeId(1), NodeId(2), first(1));
         let mut words = W::default();
-        let begin = words.request(&["begin", "a", "T", "b"]);
-        let Some(Ok((_, Request::Begin { token, .. }))) = begin else {
+        let begin_request = words.request(&["begin", "a", "T", "b"]);
+        let Some(Ok((_, Request::Begin { token, .. }))) = begin_request else {
             panic!("it begins a transaction");
         };
         words.told(a, &Event::Started { token, transaction });
         let redo = Bytes::new();
         words.told(b, &Event::Commit { transaction, redo });
         let has_committed = |words: &W| {
-            let expected = words.expect(&["outcome", "T", "commit", "at", "b"]);
-            expected.expect("it is an expectation").is_ok()
+            let expectation_result = words.expect(&["outcome", "T", "commit", "at", "b"]);
+            expectation_result.expect("it is an expectation").is_ok()
         };
         words.crashed(b);
         assert!(has_committed(&words), "it has not started yet");

@@ -24,8 +24,8 @@ fn nodes_and_clients_outlive_their_certificates() {
         fs::rename(&key, &moved_key).unwrap();
         let mut nodes = Vec::new();
         for node in 1..=3 {
-            let started = group.dir.start::<Raft, _>(NodeId(node), Slots::default());
-            nodes.push(started.await.unwrap());
+            let start_future = group.dir.start::<Raft, _>(NodeId(node), Slots::default());
+            nodes.push(start_future.await.unwrap());
         }
         let mut session = group.session().await;
         assert_eq!(session.call("a").await.unwrap(), "a");

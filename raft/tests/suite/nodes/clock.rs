@@ -11,10 +11,12 @@ use raft::{Options, Raft};
 use std::time::Duration;
 
 fn agreed_leader_index(nodes: &[Running<Raft>]) -> Option<usize> {
-    let id = nodes[0].status().leader?;
+    let leader_id = nodes[0].status().leader?;
     let ids = (1..=nodes.len() as u16).map(NodeId);
-    let agreed = nodes.iter().all(|node| node.status().leader == Some(id));
-    agreed.then(|| ids.take_while(|node| *node != id).count())
+    let agreed = nodes
+        .iter()
+        .all(|node| node.status().leader == Some(leader_id));
+    agreed.then(|| ids.take_while(|node| *node != leader_id).count())
 }
 
 /// RF-19: a call that arrived while its node was paused is checked against the time at which it is

@@ -23,10 +23,10 @@ async fn a_node_joins_by_one_call_and_counts_after_another_is_removed() {
 
     let (new_id, address) = (NodeId(4), free_addresses(1)[0]);
     let join = async || {
-        let joining = group
+        let join_future = group
             .dir
             .join::<Raft, _>(new_id, address, slots[3].clone(), TIMEOUT);
-        joining.await.unwrap()
+        join_future.await.unwrap()
     };
     let node = join().await;
     let is_voter = || {

@@ -44,8 +44,8 @@ async fn evicted_entries_reach_a_late_follower_and_a_restarted_state_machine() {
     }
     until_log_memory_within(&node_1, MIB).await;
     until_log_memory_within(&node_2, MIB).await;
-    let has_all = |slots: &Slots| slots.0.lock().unwrap().len() == 70;
-    until("node 1 has applied everything", || has_all(&slots[0])).await;
+    let has_all_slots = |slots: &Slots| slots.0.lock().unwrap().len() == 70;
+    until("node 1 has applied everything", || has_all_slots(&slots[0])).await;
 
     let node_3 = start(&group, 3, &slots[2]).await;
     until("node 3 has caught up", || {

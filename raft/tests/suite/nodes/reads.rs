@@ -29,8 +29,8 @@ async fn rf54_every_node_returns_the_latest_acknowledged_write() {
     let mut session = group.session().await;
     let key = Bytes::from_static(b"x");
     let mut follower_reads = 0;
-    for number in 0..30_u8 {
-        let value = Bytes::copy_from_slice(&[number]);
+    for value_byte in 0..30_u8 {
+        let value = Bytes::copy_from_slice(&[value_byte]);
         let put = Operation::Put {
             key: key.clone(),
             value: value.clone(),

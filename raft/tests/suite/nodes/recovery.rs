@@ -49,9 +49,9 @@ impl StateMachine for CommandCounter {
     }
 }
 
-async fn start(cluster: &ClusterDir, count: usize) -> Vec<ReplicaNode<Raft>> {
+async fn start(cluster: &ClusterDir, node_count: usize) -> Vec<ReplicaNode<Raft>> {
     let mut nodes = Vec::new();
-    for node in (1..).map(NodeId).take(count) {
+    for node in (1..).map(NodeId).take(node_count) {
         nodes.push(
             cluster
                 .start(node, CommandCounter::default())
@@ -105,19 +105,21 @@ fn a_group_continues_from_a_backup_and_from_a_survivor_and_does_nothing_twice() 
         let nodes = start(&old_cluster, 3).await;
         let client = old_cluster.client().unwrap();
         call(&client, 0, b"").await;
-        for number in 1..=20 {
-            assert_eq!(call(&client, number, b"add").await, number);
+        for sequence in 1..=20 {
+            assert_eq!(call(&client, sequence, b"add").await, sequence);
         }
         // A backup by an operator, over the network.
         let identity = old_cluster.identity(Role::Operator).unwrap();
         let members = (1..).map(NodeId).zip(old_addresses).collect();
         let operator = Client::connect(members, &identity, Limits::default(), None).unwrap();
-        let file = directory.path().join("afar.backup");
-        let backup = operator.backup(&file, &BackupOptions::default()).await;
-        assert_eq!(Backup::verify(&file).unwrap(), backup.unwrap());
+        let backup_path = directory.path().join("afar.backup");
+        let backup = operator
+            .backup(&backup_path, &BackupOptions::default())
+            .await;
+        assert_eq!(Backup::verify(&backup_path).unwrap(), backup.unwrap());
         assert!(
             client
-                .backup(&file, &BackupOptions::default())
+                .backup(&backup_path, &BackupOptions::default())
                 .await
                 .is_err()
         );
@@ -128,8 +130,8 @@ fn a_group_continues_from_a_backup_and_from_a_survivor_and_does_nothing_twice() 
             .await
             .unwrap();
         assert!(local_backup.manifest().index >= Index(1));
-        for number in 21..=30 {
-            assert_eq!(call(&client, number, b"add").await, number);
+        for sequence in 21..=30 {
+            assert_eq!(call(&client, sequence, b"add").await, sequence);
         }
         let read_while_running = Survivor::read::<Raft>(&old_cluster.data(NodeId(1)));
         assert!(
@@ -140,7 +142,7 @@ fn a_group_continues_from_a_backup_and_from_a_survivor_and_does_nothing_twice() 
             node.shutdown().await.unwrap();
         }
 
-        let backup = Backup::verify(&file).unwrap();
+        let backup = Backup::verify(&backup_path).unwrap();
         for node_count in [1, 3, 5] {
             let dir = directory.path().join(format!("restored-{node_count}"));
             let cluster = recovery::create_cluster::<Raft>(
@@ -164,10 +166,10 @@ fn a_group_continues_from_a_backup_and_from_a_survivor_and_does_nothing_twice() 
 
         let read_survivor = |node| Survivor::read::<Raft>(&old_cluster.data(NodeId(node))).unwrap();
         let survivors = [read_survivor(1), read_survivor(2), read_survivor(3)];
-        let best = Survivor::best(&survivors).unwrap();
+        let best_survivor = Survivor::best(&survivors).unwrap();
         let dir = directory.path().join("recovered");
         let cluster = recovery::create_cluster::<Raft>(
-            Source::Survivors(std::slice::from_ref(best)),
+            Source::Survivors(std::slice::from_ref(best_survivor)),
             &dir,
             &free_addresses(3),
             RecoveryOptions::default(),

@@ -8,11 +8,11 @@ use tokio::time::timeout;
 
 /// `count` writes of 4 KiB over eight slots.
 async fn write(session: &mut Session, count: u32) {
-    for number in 0..count {
-        let mut body = vec![number as u8; 4 << 10];
-        body[0] = (number % 8) as u8;
+    for write_index in 0..count {
+        let mut body = vec![write_index as u8; 4 << 10];
+        body[0] = (write_index % 8) as u8;
         let response = session.call(body).await.expect("a majority is there");
-        assert_eq!(response[..], [(number % 8) as u8]);
+        assert_eq!(response[..], [(write_index % 8) as u8]);
     }
 }
 
@@ -101,10 +101,13 @@ async fn a_node_whose_snapshot_is_damaged_stops_and_names_the_file() {
         .await
         .expect_err("it must not serve")
         .to_string();
-    let names_file = files
+    let error_names_file = files
         .iter()
         .any(|file| error.contains(&*file.to_string_lossy()));
-    assert!(names_file && error.contains("damaged at byte"), "{error}");
+    assert!(
+        error_names_file && error.contains("damaged at byte"),
+        "{error}"
+    );
     assert!(state.0.lock().unwrap().is_empty(), "nothing was restored");
     drop(node_1);
 }
@@ -192,8 +195,8 @@ async fn a_backed_up_snapshot_is_deleted_once_superseded() {
     let _node_2 = group.start(2, &slots[1]).await.unwrap();
     let mut session = group.session().await;
     write(&mut session, 2).await;
-    let file = group.dir.data(consensus_core::NodeId(1)).join("a.backup");
-    node_1.backup(&file).await.unwrap();
+    let backup_path = group.dir.data(consensus_core::NodeId(1)).join("a.backup");
+    node_1.backup(&backup_path).await.unwrap();
     let old_snapshots = group.files(1, ".snapshot");
     assert!(!old_snapshots.is_empty());
     write(&mut session, 40).await;

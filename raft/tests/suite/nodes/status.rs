@@ -65,14 +65,19 @@ async fn leadership_is_reported_with_epochs_that_only_grow() {
         .unwrap();
     nodes.remove(leader_index).shutdown().await.unwrap();
     loop {
-        let next = tokio::time::timeout(TIMEOUT, leaderships.next()).await;
-        let next = next.expect("an election in time").expect("it runs");
+        let next_leadership = tokio::time::timeout(TIMEOUT, leaderships.next()).await;
+        let next_leadership = next_leadership
+            .expect("an election in time")
+            .expect("it runs");
         assert!(
-            next.epoch >= last_leadership.epoch,
-            "{next:?} after {last_leadership:?}"
+            next_leadership.epoch >= last_leadership.epoch,
+            "{next_leadership:?} after {last_leadership:?}"
         );
-        last_leadership = next;
-        if next.leader.is_some_and(|leader| leader != first_leader) {
+        last_leadership = next_leadership;
+        if next_leadership
+            .leader
+            .is_some_and(|leader| leader != first_leader)
+        {
             break;
         }
     }
@@ -107,8 +112,8 @@ async fn a_node_whose_disk_hangs_reports_it() {
 
     disk.set_hanging(true);
     // The others are a majority, and the node hears from them.
-    for number in 0..10u8 {
-        session.call(vec![number; 100]).await.unwrap();
+    for slot in 0..10u8 {
+        session.call(vec![slot; 100]).await.unwrap();
     }
     let client = group.dir.client().unwrap();
     until("the status shows the pending writes", || {
@@ -116,7 +121,7 @@ async fn a_node_whose_disk_hangs_reports_it() {
         status.last > status.durable
     })
     .await;
-    let text = client.inspect(NodeId(3), TIMEOUT).await.unwrap();
+    let status_json = client.inspect(NodeId(3), TIMEOUT).await.unwrap();
     for expected_field in [
         "\"role\":\"",
         "\"commit\":",
@@ -127,8 +132,8 @@ async fn a_node_whose_disk_hangs_reports_it() {
         "\"disk_backlog\":",
     ] {
         assert!(
-            text.contains(expected_field),
-            "{expected_field} is not in {text}"
+            status_json.contains(expected_field),
+            "{expected_field} is not in {status_json}"
         );
     }
     disk.set_hanging(false);
@@ -187,8 +192,8 @@ async fn a_leader_whose_disk_hangs_steps_down() {
             && (0..3).any(|node_index| node_index != hung_index && is_leader(node_index))
     })
     .await;
-    for number in 0..10_u8 {
-        session.call(vec![number; 100]).await.unwrap();
+    for slot in 0..10_u8 {
+        session.call(vec![slot; 100]).await.unwrap();
     }
     assert!(!is_leader(hung_index), "it does not want it back");
     disks[hung_index].set_hanging(false);
@@ -228,7 +233,7 @@ async fn a_full_queue_is_rejected_and_has_room_again() {
     );
     // Submit from one task without yielding, faster than the service drains the queue.
     let calls: Vec<_> = (1..=2000u64)
-        .map(|number| handle.call(client, Sequence(number), bytes::Bytes::from_static(b"x")))
+        .map(|sequence| handle.call(client, Sequence(sequence), bytes::Bytes::from_static(b"x")))
         .collect();
     let mut rejected_count = 0;
     for call in calls {

@@ -46,15 +46,15 @@ impl Node<LaggingMachine> {
         let applied = Index::ZERO;
         let mut node = Self::with_machine(1, LaggingMachine { applied, lag }, limits);
         node.call(0, Bytes::new());
-        let proposed = node.take_proposed();
-        node.commit(proposed);
+        let commands = node.take_proposed();
+        node.commit(commands);
         node
     }
 
     fn write(&mut self) -> Option<Manifest> {
         self.call(self.service.applied().0, vec![0; 100].into());
-        let proposed = self.take_proposed();
-        self.commit(proposed);
+        let commands = self.take_proposed();
+        self.commit(commands);
         self.take_snapshot_order()
     }
 
@@ -73,10 +73,10 @@ impl Node<LaggingMachine> {
     fn request_snapshot_for_follower(
         &mut self,
         checkpoint: &Manifest,
-        seconds: u64,
+        at_second: u64,
     ) -> Option<Manifest> {
         let (to, manifest) = (NodeId(2), Box::new(checkpoint.clone()));
-        let now = Time::ZERO + Duration::from_secs(seconds);
+        let now = Time::ZERO + Duration::from_secs(at_second);
         let event = Event::SendSnapshot { to, manifest };
         self.service.event(now, event, &mut self.outbox);
         self.take_snapshot_order()
@@ -128,8 +128,8 @@ fn a_full_snapshot_that_failed_is_repeated_only_after_a_pause() {
 fn a_restarted_node_serves_a_follower_while_its_state_is_ahead_of_the_commit_index() {
     let mut node_before_restart = Node::with_lag(0);
     node_before_restart.call(1, vec![0; 100].into());
-    let proposed = node_before_restart.take_proposed();
-    node_before_restart.commit(proposed);
+    let commands = node_before_restart.take_proposed();
+    node_before_restart.commit(commands);
     let Some(SnapshotOrder::Keep { manifest, chunks }) = node_before_restart.outbox.snapshots.pop()
     else {
         panic!("a checkpoint is due");

@@ -8,8 +8,8 @@ use raft::{Options, Raft};
 
 /// Plays the scenario, then heals all faults and waits until the nodes agree.
 #[track_caller]
-pub(crate) fn play(text: &str) -> Transcript {
-    play_with::<Raft, LogWords>(&format!("{text}\nheal\nuntil converged\n"), &Options::set)
+pub(crate) fn play(script: &str) -> Transcript {
+    play_with::<Raft, LogWords>(&format!("{script}\nheal\nuntil converged\n"), &Options::set)
         .unwrap_or_else(|error| panic!("{error}\n{}", error.transcript))
 }
 
