@@ -50,8 +50,8 @@ pub trait FileSystem: Send + Sync + 'static {
     /// As [`read`](Self::read).
     fn read_written(&self, file: &Path, limit: u64) -> io::Result<(Vec<u8>, usize)> {
         let bytes = self.read(file, limit)?;
-        let written = bytes.len();
-        Ok((bytes, written))
+        let written_len = bytes.len();
+        Ok((bytes, written_len))
     }
     /// Creates an empty file, replacing any existing one. A symlink is replaced, not followed.
     ///
@@ -183,13 +183,13 @@ fn read_written(file: &File, limit: u64) -> io::Result<(Vec<u8>, usize)> {
     let length = usize::try_from(length).map_err(io::Error::other)?;
     // Skip the preallocated, unwritten space, which is most of a log's newest file.
     #[cfg(target_os = "linux")]
-    if let Some(read) = read_sparse(file, length, |to| rustix::fs::seek(file, to))? {
-        return Ok(read);
+    if let Some(sparse_contents) = read_sparse(file, length, |to| rustix::fs::seek(file, to))? {
+        return Ok(sparse_contents);
     }
     let mut bytes = Vec::with_capacity(length);
     file.take(limit).read_to_end(&mut bytes)?;
-    let written = bytes.len();
-    Ok((bytes, written))
+    let written_len = bytes.len();
+    Ok((bytes, written_len))
 }
 
 /// The operating system's file system. New files are readable only by their owner, regardless of
@@ -220,12 +220,12 @@ impl FileSystem for RealFileSystem {
 
     fn read_written(&self, path: &Path, limit: u64) -> io::Result<(Vec<u8>, usize)> {
         let file = File::open(path)?;
-        let read = read_written(&file, limit);
+        let read_result = read_written(&file, limit);
         // A running node shrinks the files that it deletes, which must not look like damage.
         if file.metadata()?.nlink() == 0 && !path.exists() {
             return Err(io::ErrorKind::NotFound.into());
         }
-        read
+        read_result
     }
 
     fn create(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
@@ -233,7 +233,7 @@ impl FileSystem for RealFileSystem {
         options.read(true).write(true).create(true).truncate(true);
         options.mode(0o600);
         options.custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed());
-        let created = match options.open(file) {
+        let created_file = match options.open(file) {
             // The error code for a symlink differs between systems.
             Err(_) if file.is_symlink() => {
                 fs::remove_file(file)?;
@@ -241,7 +241,7 @@ impl FileSystem for RealFileSystem {
             }
             result => result?,
         };
-        Ok(Box::new(RealFile(created)))
+        Ok(Box::new(RealFile(created_file)))
     }
 
     fn open(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
@@ -287,8 +287,8 @@ impl FileSystem for RealFileSystem {
             open_file.map(drop).ok_or(error)?;
             return fs::remove_file(path).map(|()| None);
         }
-        let unlinked = open_file.filter(|file| has_link_count(file, 0));
-        Ok(unlinked.map(|file| Box::new(RealFile(file)) as _))
+        let unlinked_file = open_file.filter(|file| has_link_count(file, 0));
+        Ok(unlinked_file.map(|file| Box::new(RealFile(file)) as _))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
@@ -462,9 +462,9 @@ pub(crate) fn write_all(file: &dyn LogFile, mut bytes: &[u8], mut offset: u64) -
     while !bytes.is_empty() {
         match file.write_at(bytes, offset) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(written) => {
-                bytes = &bytes[written..];
-                offset += written as u64;
+            Ok(written_len) => {
+                bytes = &bytes[written_len..];
+                offset += written_len as u64;
             }
             Err(error) => return Err(error),
         }
@@ -519,15 +519,15 @@ mod tests {
         file.write_all(&std::vec![1; 1 << 20])?;
         file.sync_all()?;
         rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?;
-        let hole = rustix::fs::seek(&file, SeekFrom::Hole(0))?;
-        let read = read_sparse(&file, PREALLOCATED_BYTES, |to| rustix::fs::seek(&file, to))?;
-        let (bytes, written) = read.expect("the system knows its holes");
+        let hole_offset = rustix::fs::seek(&file, SeekFrom::Hole(0))?;
+        let contents = read_sparse(&file, PREALLOCATED_BYTES, |to| rustix::fs::seek(&file, to))?;
+        let (bytes, written_len) = contents.expect("the system knows its holes");
         assert_eq!(
             (
-                written as u64,
-                len_without_trailing_zeros(&bytes[..written])
+                written_len as u64,
+                len_without_trailing_zeros(&bytes[..written_len])
             ),
-            (hole, 5 + (1 << 20))
+            (hole_offset, 5 + (1 << 20))
         );
         Ok(())
     }
@@ -540,19 +540,23 @@ mod tests {
         let file = small_file();
         file.set_len(0)?;
         RealFile(file.try_clone()?).allocate(PREALLOCATED_BYTES as u64)?;
-        let hole = || rustix::fs::seek(&file, SeekFrom::Hole(0));
-        let hole_before = hole()?;
+        let hole_offset = || rustix::fs::seek(&file, SeekFrom::Hole(0));
+        let hole_offset_before = hole_offset()?;
         read_sparse(&file, PREALLOCATED_BYTES, |to| rustix::fs::seek(&file, to))?;
-        assert!(hole()? <= hole_before + HOLE_PROBE_BYTES, "{}", hole()?);
+        assert!(
+            hole_offset()? <= hole_offset_before + HOLE_PROBE_BYTES,
+            "{}",
+            hole_offset()?
+        );
         Ok(())
     }
 
     /// Fails with `error` after the file position has moved.
     fn read_with_failing_seek(file: &File, error: Errno) -> io::Result<Option<(Vec<u8>, usize)>> {
-        let calls = Cell::new(0);
+        let seek_count = Cell::new(0);
         read_sparse(file, 5, |to| {
-            calls.set(calls.get() + 1);
-            match calls.get() {
+            seek_count.set(seek_count.get() + 1);
+            match seek_count.get() {
                 2 => Err(error),
                 _ => rustix::fs::seek(file, to),
             }

@@ -118,9 +118,9 @@ impl<P: Protocol> Effects<P> {
     /// If [`Early::Authority`] names a record that is not durable.
     #[inline]
     #[track_caller]
-    pub fn send_early(&mut self, to: NodeId, message: P::Message, justification: Early) {
-        self.assert_justified(justification);
-        hot_vec::push(&mut self.early_messages, (to, message, justification));
+    pub fn send_early(&mut self, to: NodeId, message: P::Message, early_reason: Early) {
+        self.assert_justified(early_reason);
+        hot_vec::push(&mut self.early_messages, (to, message, early_reason));
     }
 
     /// Delivers `event` to the application at the end of this batch, without waiting for the disk.
@@ -130,8 +130,8 @@ impl<P: Protocol> Effects<P> {
     /// If [`Early::Authority`] names a record that is not durable.
     #[inline]
     #[track_caller]
-    pub fn emit_early(&mut self, event: P::Event, justification: Early) {
-        self.assert_justified(justification);
+    pub fn emit_early(&mut self, event: P::Event, early_reason: Early) {
+        self.assert_justified(early_reason);
         // After a held event of the same batch, an early event is treated as held too.
         if self.held_event_count + self.early_event_count == self.events.len() {
             self.early_event_count += 1;
@@ -173,8 +173,8 @@ impl<P: Protocol> Effects<P> {
 
     #[inline]
     #[track_caller]
-    fn assert_justified(&self, justification: Early) {
-        if let Early::Authority(lsn) = justification {
+    fn assert_justified(&self, early_reason: Early) {
+        if let Early::Authority(lsn) = early_reason {
             assert!(
                 lsn <= self.durable_lsn,
                 "authority claimed before its record {lsn} is on disk"

@@ -140,13 +140,13 @@ impl<P: Protocol> PartialEq for Input<P> {
             (
                 Self::Receive {
                     from: a,
-                    message: m,
+                    message: a_message,
                 },
                 Self::Receive {
                     from: b,
-                    message: n,
+                    message: b_message,
                 },
-            ) => a == b && m == n,
+            ) => a == b && a_message == b_message,
             (Self::Request(a), Self::Request(b)) => a == b,
             (Self::Timer(a), Self::Timer(b)) => a == b,
             (Self::Durable(a), Self::Durable(b)) | (Self::Reclaim(a), Self::Reclaim(b)) => a == b,

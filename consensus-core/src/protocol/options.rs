@@ -219,7 +219,7 @@ pub fn apply<A: Algorithm>(
             .iter()
             .filter(|(option_index, _)| *option_index == position)
         {
-            let invalid = || OptionError::Invalid {
+            let invalid_value_error = || OptionError::Invalid {
                 algorithm,
                 name: option.name,
                 expected: option.describe_expected_value(),
@@ -227,7 +227,7 @@ pub fn apply<A: Algorithm>(
             };
             option
                 .set(&mut new_options, value.as_ref())
-                .ok_or_else(invalid)?;
+                .ok_or_else(invalid_value_error)?;
         }
     }
     *options = new_options;

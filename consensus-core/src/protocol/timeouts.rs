@@ -152,11 +152,17 @@ mod tests {
 
     #[test]
     fn combined_timeouts_take_the_tighter_limit_and_scale_only_if_both_do() {
-        let resend = Timeouts::fixed("resend", ms(100), ms(20)).stretched_when(true);
-        assert_eq!(ELECTION_TIMEOUTS.and(resend), resend.stretched_when(false));
-        assert_eq!(resend.and(ELECTION_TIMEOUTS.stretched_when(true)), resend);
+        let resend_timeouts = Timeouts::fixed("resend", ms(100), ms(20)).stretched_when(true);
+        assert_eq!(
+            ELECTION_TIMEOUTS.and(resend_timeouts),
+            resend_timeouts.stretched_when(false)
+        );
+        assert_eq!(
+            resend_timeouts.and(ELECTION_TIMEOUTS.stretched_when(true)),
+            resend_timeouts
+        );
         assert!(
-            resend
+            resend_timeouts
                 .and(ELECTION_TIMEOUTS.behind_disks())
                 .wait_for_disks()
         );

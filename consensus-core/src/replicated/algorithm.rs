@@ -29,13 +29,17 @@ impl<H: Hosting> Algorithm for Replicated<H> {
     }
 
     fn ignored_options(options: &Options<H>, _: bool) -> Vec<String> {
-        let group = H::Group::ignored_options(&options.group, true);
-        let mut outer = H::Outer::ignored_options(&options.outer, true);
+        let group_option_names = H::Group::ignored_options(&options.group, true);
+        let mut outer_option_names = H::Outer::ignored_options(&options.outer, true);
         // The machine's service is built from the outer protocol's options.
-        outer.retain(|name| name != "service");
-        let group = group.iter().map(|name| format!("group.{name}"));
-        let outer = outer.iter().map(|name| format!("outer.{name}"));
-        group.chain(outer).collect()
+        outer_option_names.retain(|name| name != "service");
+        let group_option_names = group_option_names
+            .iter()
+            .map(|name| format!("group.{name}"));
+        let outer_option_names = outer_option_names
+            .iter()
+            .map(|name| format!("outer.{name}"));
+        group_option_names.chain(outer_option_names).collect()
     }
 
     fn service(options: &Options<H>, members: &Members, node: NodeId, boot: Boot) -> H::Service {
@@ -43,15 +47,15 @@ impl<H: Hosting> Algorithm for Replicated<H> {
     }
 
     fn draw(members: &Members, rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Options<H> {
-        let count = members.count() as u64;
-        let replicas = (rng(0..=1) == 0).then(|| rng(1..=count));
-        let first_replica_index = count - replicas.unwrap_or(count);
+        let machine_count = members.count() as u64;
+        let replica_count = (rng(0..=1) == 0).then(|| rng(1..=machine_count));
+        let first_replica_index = machine_count - replica_count.unwrap_or(machine_count);
         Options {
             group: match Members::new(members.iter().skip(first_replica_index as usize)) {
-                Ok(group) => H::Group::draw(&group, rng),
+                Ok(group_members) => H::Group::draw(&group_members, rng),
                 Err(_) => Default::default(),
             },
-            replicas: replicas.map(|count| count as usize),
+            replicas: replica_count.map(|count| count as usize),
             outer: H::Outer::draw(members, rng),
             reclaim_every: rng(4..=64) as usize,
             compact_every: rng(1..=60) as usize,
@@ -83,13 +87,13 @@ impl<H: Hosting> Algorithm for Replicated<H> {
     }
 
     fn cluster_settings(options: &Options<H>) -> Vec<(&'static str, String)> {
-        let replicas = options
+        let replica_count = options
             .replicas
             .map_or("all".into(), |count| format!("{count}"));
         let mut settings = H::Group::cluster_settings(&options.group);
         settings.extend(H::Outer::cluster_settings(&options.outer));
         settings.extend([
-            ("replicas", replicas),
+            ("replicas", replica_count),
             ("log_algorithm", H::Group::NAME.into()),
         ]);
         settings
@@ -104,8 +108,8 @@ impl<H: Hosting> Algorithm for Replicated<H> {
     }
 
     fn needed(options: &Options<H>, members: &Members) -> usize {
-        let outer_needed = H::Outer::needed(&H::outer(&options.outer), members);
-        H::Group::needed(&options.group, members).max(outer_needed)
+        let outer_needed_count = H::Outer::needed(&H::outer(&options.outer), members);
+        H::Group::needed(&options.group, members).max(outer_needed_count)
     }
 
     fn outside(options: &Options<H>) -> &'static [FaultKind] {
@@ -138,9 +142,13 @@ impl<H: Hosting> Algorithm for Replicated<H> {
     fn unresolved(&self) -> Option<Unresolved> {
         let local_unresolved = self.local.protocol.unresolved()?;
         // The hosted node may be a coordinator whose decisions await acknowledgements.
-        let hosted = self.replica().and_then(|host| host.hosted_node());
-        let hosted = hosted.and_then(Algorithm::unresolved);
-        Some(hosted.map_or(local_unresolved, |hosted| local_unresolved.and(hosted)))
+        let hosted_unresolved = self.replica().and_then(|host| host.hosted_node());
+        let hosted_unresolved = hosted_unresolved.and_then(Algorithm::unresolved);
+        Some(
+            hosted_unresolved.map_or(local_unresolved, |hosted_unresolved| {
+                local_unresolved.and(hosted_unresolved)
+            }),
+        )
     }
 
     /// Only for readiness. The membership is fixed, so admission uses no rosters.

@@ -96,8 +96,8 @@ impl PendingCheckpoint {
 
     /// Whether the slices and `tail` are the encoding of `record`.
     pub(super) fn encodes(&self, tail: &[u8], record: &impl crate::Wire) -> bool {
-        let mut encoded = alloc::vec::Vec::new();
-        record.encode(&mut encoded);
-        encoded == [&self.slices[0], &self.slices[1], tail].concat()
+        let mut encoding = alloc::vec::Vec::new();
+        record.encode(&mut encoding);
+        encoding == [&self.slices[0], &self.slices[1], tail].concat()
     }
 }

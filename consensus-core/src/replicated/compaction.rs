@@ -50,7 +50,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         let released_count = self.snapshot_points.partition_point(is_released);
         let Some(point) = released_count
             .checked_sub(1)
-            .map(|last| self.snapshot_points[last])
+            .map(|last_index| self.snapshot_points[last_index])
         else {
             return;
         };
@@ -104,23 +104,30 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         self.log.bytes()
     }
 
-    /// Handles the disk's request to release the records before `before`. Only a snapshot releases
+    /// Handles the disk's request to release the records before `release_before`. Only a snapshot releases
     /// the group's entries, and a quiet group would not take one by itself while other groups grow
     /// the machine's log.
-    pub(super) fn on_reclaim(&mut self, now: Time, before: Lsn, effects: &mut Effects<Self>) {
-        let is_repeated = core::mem::replace(&mut self.last_reclaim_lsn, before) == before;
+    pub(super) fn on_reclaim(
+        &mut self,
+        now: Time,
+        release_before: Lsn,
+        effects: &mut Effects<Self>,
+    ) {
+        let is_repeated =
+            core::mem::replace(&mut self.last_reclaim_lsn, release_before) == release_before;
         // The request is repeated until it is fulfilled, and a copy for each could fill the disk.
         let is_costly = self.is_full_snapshot_costly()
             || (!self.may_rewrite_snapshot
                 && self.log.bytes() > NEGLIGIBLE_BYTES
                 && self.config.compact_every >= COMPACT_EVERY_DEFAULT);
         if !is_costly {
-            self.reclaim_snapshots(before, effects);
+            self.reclaim_snapshots(release_before, effects);
         }
-        self.step_group(now, Input::Reclaim(before), effects);
+        self.step_group(now, Input::Reclaim(release_before), effects);
         // During a transfer, the receiver needs the following entries, so a newer snapshot would
         // free none.
-        let can_free = self.group.released_before < before && self.outgoing_transfers.is_empty();
+        let can_free =
+            self.group.released_before < release_before && self.outgoing_transfers.is_empty();
         if !is_costly {
             // A repeated request means that nothing was released.
             if is_repeated && can_free {
@@ -130,7 +137,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             // Never both: a new snapshot makes the old one obsolete.
             match can_free && self.applied_index > self.snapshot_index() {
                 true => self.take_full_snapshot(effects),
-                false => self.reclaim_snapshots(before, effects),
+                false => self.reclaim_snapshots(release_before, effects),
             }
         }
     }

@@ -121,7 +121,7 @@ impl<H: Hosting> Config<H> {
             ("compact_every", options.compact_every),
             ("snapshot_part", options.snapshot_part),
         ];
-        if let Some((name, _)) = nonzero_options.iter().find(|(_, number)| *number == 0) {
+        if let Some((name, _)) = nonzero_options.iter().find(|(_, value)| *value == 0) {
             return Err(format!("{name} must be more than zero"));
         }
         let replica_count = options.replicas.unwrap_or(members.count());
@@ -130,14 +130,14 @@ impl<H: Hosting> Config<H> {
             .checked_sub(replica_count)
             .filter(|_| replica_count > 0);
         let Some(first_replica_index) = first_replica_index else {
-            let machines = members.count();
+            let machine_count = members.count();
             return Err(format!(
-                "replicas = {replica_count}: there are {machines} machines"
+                "replicas = {replica_count}: there are {machine_count} machines"
             ));
         };
         let replicas: Vec<NodeId> = members.iter().skip(first_replica_index).collect();
-        let group = Members::new(replicas.iter().copied()).map_err(|e| e.to_string())?;
-        let replica = if replicas.contains(&node) {
+        let group_members = Members::new(replicas.iter().copied()).map_err(|e| e.to_string())?;
+        let replica_id = if replicas.contains(&node) {
             node
         } else {
             replicas[0]
@@ -146,7 +146,11 @@ impl<H: Hosting> Config<H> {
             node,
             machines: members.iter().collect(),
             replicas,
-            group: H::Group::never_busy(H::Group::config(&options.group, &group, replica)?),
+            group: H::Group::never_busy(H::Group::config(
+                &options.group,
+                &group_members,
+                replica_id,
+            )?),
             local: H::Outer::config(&outer_options, &all_members, node)?,
             hosted: H::Outer::config(&outer_options, &all_members, HOSTED)?,
             reclaim_every: options.reclaim_every,
@@ -202,7 +206,7 @@ mod tests {
 
     #[test]
     fn a_zero_part_size_is_preserved_for_validation_to_reject() {
-        let parts = [0, 1, 1 << 20].map(|part| cap_snapshot_part(part, 1 << 20));
-        assert_eq!(parts, [0, 1, 1 << 17]);
+        let capped_sizes = [0, 1, 1 << 20].map(|part_bytes| cap_snapshot_part(part_bytes, 1 << 20));
+        assert_eq!(capped_sizes, [0, 1, 1 << 17]);
     }
 }

@@ -196,9 +196,9 @@ impl<G: LogAlgorithm, P: Algorithm> Protocol for Host<G, P> {
                 self.step_group(now, Input::Request(request), effects);
             }
         }
-        let released = self.group.released_before;
-        let oldest_snapshot_lsn = self.oldest_needed_snapshot_lsn().unwrap_or(released);
-        effects.release(released.min(oldest_snapshot_lsn));
+        let released_before = self.group.released_before;
+        let oldest_snapshot_lsn = self.oldest_needed_snapshot_lsn().unwrap_or(released_before);
+        effects.release(released_before.min(oldest_snapshot_lsn));
         if let Role::Hosting(hosted) = &mut self.role {
             hosted.proposals.mark_written(effects.last());
         }

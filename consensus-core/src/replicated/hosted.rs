@@ -67,13 +67,13 @@ pub(super) struct HostedNode<P: Protocol> {
     checkpoint_tail: Bytes,
     pending_lsns: VecDeque<(Lsn, DurabilityCondition)>,
     /// The number of messages held at the end of the last batch.
-    held_count: usize,
+    held_message_count: usize,
     forced_lsn: Lsn,
     /// The LSN at which the next reclaim is due.
     pub(super) next_reclaim_lsn: Lsn,
     /// How many batches produced held output, and how many of those have been released. For the
     /// invariants.
-    pub(super) held_batches: (u64, u64),
+    pub(super) held_batch_counts: (u64, u64),
 }
 
 /// The hosted node's outlet. Its output is sent without waiting for the local disk, because the
@@ -94,7 +94,7 @@ impl<G: LogAlgorithm, P: Algorithm> Outlet<P::Message, P::Event> for HostedOutle
         self.effects.send_early(to, message, Early::QuorumHolds);
     }
 
-    fn early_message(&mut self, to: NodeId, message: P::Message, justification: Early) {
+    fn early_message(&mut self, to: NodeId, message: P::Message, early_reason: Early) {
         // Keep the original reason. It is checked where the message was created, against the hosted
         // node's LSNs.
         let incarnation = self.incarnation;
@@ -104,7 +104,7 @@ impl<G: LogAlgorithm, P: Algorithm> Outlet<P::Message, P::Event> for HostedOutle
         };
         self.effects
             .early_messages
-            .push((to, message, justification));
+            .push((to, message, early_reason));
     }
 
     fn event(&mut self, event: P::Event) {
@@ -142,10 +142,10 @@ impl<P: Algorithm> HostedNode<P> {
             checkpoint_lsn: None,
             checkpoint_tail: Bytes::new(),
             pending_lsns: VecDeque::new(),
-            held_count: 0,
+            held_message_count: 0,
             forced_lsn: last_lsn,
             next_reclaim_lsn: Lsn::ZERO,
-            held_batches: (0, 0),
+            held_batch_counts: (0, 0),
         }
     }
 
@@ -178,14 +178,14 @@ impl<P: Algorithm> HostedNode<P> {
 
     /// Has the hosted node log the pending checkpoint, once its state is proposed.
     fn end_checkpoint(&mut self) {
-        if let Some(pending) = &self.proposals.checkpoint
-            && pending.is_finished()
+        if let Some(pending_checkpoint) = &self.proposals.checkpoint
+            && pending_checkpoint.is_finished()
             && self.checkpoint_lsn.is_none()
         {
             self.checkpoint_tail = self.protocol.end_checkpoint(&mut self.effects);
             self.checkpoint_lsn = Some(self.last_lsn());
             let (tail, record) = (&self.checkpoint_tail, self.effects.records.last());
-            debug_assert!(record.is_some_and(|record| pending.encodes(tail, record)));
+            debug_assert!(record.is_some_and(|record| pending_checkpoint.encodes(tail, record)));
         }
     }
 
@@ -204,7 +204,7 @@ impl<P: Algorithm> HostedNode<P> {
     pub(super) fn take_shared_encoding(&mut self, lsn: Lsn) -> Option<Rope> {
         self.shared_encodings
             .front()
-            .filter(|(oldest, _)| *oldest == lsn)?;
+            .filter(|(oldest_lsn, _)| *oldest_lsn == lsn)?;
         self.shared_encodings
             .pop_front()
             .map(|(_, encoding)| encoding)
@@ -231,7 +231,7 @@ impl<P: Algorithm> HostedNode<P> {
     /// Whether this batch produced output that must be held.
     fn has_held_output(&self) -> bool {
         let effects = &self.effects;
-        effects.held_messages.len() > self.held_count
+        effects.held_messages.len() > self.held_message_count
             || effects.events.len() > effects.held_event_count + effects.early_event_count
             || effects.release_before.is_some()
     }
@@ -242,7 +242,7 @@ impl<P: Algorithm> HostedNode<P> {
         &mut self,
         now: Time,
         skips_leadership_proof: bool,
-        token: &mut u64,
+        last_token: &mut u64,
         effects: &mut Effects<Host<G, P>>,
     ) -> Vec<GroupRequest> {
         let mut requests = Vec::new();
@@ -257,18 +257,18 @@ impl<P: Algorithm> HostedNode<P> {
         if (has_held_output || has_forced_record) && self.has_unproposed_records() {
             self.queue_all_records();
         } else if has_held_output && !skips_leadership_proof {
-            *token += 1;
+            *last_token += 1;
             self.effects.last_lsn = self.effects.last_lsn.next();
-            let condition = DurabilityCondition::ReadConfirmed(Token(*token));
+            let condition = DurabilityCondition::ReadConfirmed(Token(*last_token));
             self.pending_lsns
                 .push_back((self.effects.last_lsn, condition));
-            requests.push(GroupRequest::ProveLeadership(Token(*token)));
+            requests.push(GroupRequest::ProveLeadership(Token(*last_token)));
         }
         requests.extend(self.take_proposals());
         if has_held_output {
-            self.held_batches.0 += 1;
+            self.held_batch_counts.0 += 1;
             if skips_leadership_proof && self.pending_lsns.is_empty() {
-                self.held_batches.1 += 1;
+                self.held_batch_counts.1 += 1;
             } else {
                 self.effects.forced_lsn = self.effects.last_lsn;
             }
@@ -285,7 +285,7 @@ impl<P: Algorithm> HostedNode<P> {
                 .release_before
                 .map(|before| self.release_request(before)),
         );
-        self.held_count = self.effects.held_messages.len();
+        self.held_message_count = self.effects.held_messages.len();
         requests
     }
 
@@ -302,12 +302,14 @@ impl<P: Algorithm> HostedNode<P> {
             // The records before the checkpoint may still interrupt it.
             self.queue_unproposed(position);
             let tail = core::mem::take(&mut self.checkpoint_tail);
-            let pending = self.proposals.checkpoint.take();
-            if let Some(pending) = pending.filter(|pending| !pending.is_interrupted) {
+            let pending_checkpoint = self.proposals.checkpoint.take();
+            if let Some(pending_checkpoint) =
+                pending_checkpoint.filter(|pending_checkpoint| !pending_checkpoint.is_interrupted)
+            {
                 let (lsn, record) = self.unproposed_records.remove(0);
                 self.shared_encodings
                     .push_back((lsn, Rope::encode(&record)));
-                self.queue_record(lsn, pending.proposed_bytes, tail);
+                self.queue_record(lsn, pending_checkpoint.proposed_bytes, tail);
             }
         }
         self.queue_unproposed(self.unproposed_records.len());
@@ -318,20 +320,20 @@ impl<P: Algorithm> HostedNode<P> {
     /// Encodes and queues the first `count` unproposed records.
     fn queue_unproposed(&mut self, count: usize) {
         // One buffer for all records, which is dropped once they are proposed.
-        let mut encoded = Vec::with_capacity(RECORD_BYTES_ESTIMATE * count);
+        let mut buffer = Vec::with_capacity(RECORD_BYTES_ESTIMATE * count);
         let encode = |(lsn, record): (Lsn, P::Record)| {
-            let start = encoded.len();
-            record.encode(&mut encoded);
-            if encoded.len() - start >= SHARED_BYTES_MIN {
+            let start = buffer.len();
+            record.encode(&mut buffer);
+            if buffer.len() - start >= SHARED_BYTES_MIN {
                 self.shared_encodings
                     .push_back((lsn, Rope::encode(&record)));
             }
-            (lsn, start..encoded.len())
+            (lsn, start..buffer.len())
         };
-        let records: Vec<_> = self.unproposed_records.drain(..count).map(encode).collect();
-        let encoded = Bytes::from(encoded);
-        for (lsn, range) in records {
-            self.queue_record(lsn, 0, encoded.slice(range));
+        let record_ranges: Vec<_> = self.unproposed_records.drain(..count).map(encode).collect();
+        let buffer = Bytes::from(buffer);
+        for (lsn, range) in record_ranges {
+            self.queue_record(lsn, 0, buffer.slice(range));
         }
     }
 
@@ -401,11 +403,11 @@ impl<P: Algorithm> HostedNode<P> {
         let requests = outlet
             .release_before
             .map(|before| self.release_request(before));
-        self.held_count = self.effects.held_messages.len();
-        if self.held_count + self.effects.held_event_count < previous_held_count {
+        self.held_message_count = self.effects.held_messages.len();
+        if self.held_message_count + self.effects.held_event_count < previous_held_count {
             // A lower bound, because writes without held output are pending too.
             let pending_count = self.pending_lsns.len() as u64;
-            self.held_batches.1 = self.held_batches.0.saturating_sub(pending_count);
+            self.held_batch_counts.1 = self.held_batch_counts.0.saturating_sub(pending_count);
         }
         self.protocol
             .handle(now, Input::Durable(durable_lsn), &mut self.effects);

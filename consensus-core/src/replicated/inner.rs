@@ -36,17 +36,19 @@ impl<P: Protocol> OutgoingMessages<P> {
     /// Forwards the messages, preserving whether they are early or held.
     pub(crate) fn forward_messages<O: Protocol>(
         &mut self,
-        outer: &mut Effects<O>,
+        outer_effects: &mut Effects<O>,
         mut route: impl FnMut(NodeId, P::Message, &mut Sink<'_, O>),
     ) {
-        for (to, message, justification) in self.early.drain(..) {
+        for (to, message, early_reason) in self.early.drain(..) {
             route(to, message, &mut |to, message| {
-                outer.early_messages.push((to, message, justification))
+                outer_effects
+                    .early_messages
+                    .push((to, message, early_reason))
             });
         }
         for (to, message) in self.held.drain(..) {
             route(to, message, &mut |to, message| {
-                outer.held_messages.push((to, message))
+                outer_effects.held_messages.push((to, message))
             });
         }
     }
@@ -79,10 +81,10 @@ impl<P: Protocol, O: Protocol> OuterMapping<P, O> for FnMapping<P, O> {
 }
 
 impl<P: Protocol> NestedProtocol<P> {
-    pub(crate) const fn new(protocol: P, durable: Lsn) -> Self {
+    pub(crate) const fn new(protocol: P, durable_lsn: Lsn) -> Self {
         Self {
             protocol,
-            effects: Effects::new(durable),
+            effects: Effects::new(durable_lsn),
             released_before: Lsn::ZERO,
         }
     }
@@ -93,22 +95,22 @@ impl<P: Protocol> NestedProtocol<P> {
         now: Time,
         input: Input<P>,
         mapping: &impl OuterMapping<P, O>,
-        outer: &mut Effects<O>,
+        outer_effects: &mut Effects<O>,
     ) {
-        self.effects.last_lsn = outer.last_lsn;
+        self.effects.last_lsn = outer_effects.last_lsn;
         self.protocol.handle(now, input, &mut self.effects);
-        self.forward_effects(mapping, outer);
+        self.forward_effects(mapping, outer_effects);
     }
 
     pub(crate) fn flush<O: Protocol>(
         &mut self,
         now: Time,
         mapping: &impl OuterMapping<P, O>,
-        outer: &mut Effects<O>,
+        outer_effects: &mut Effects<O>,
     ) {
-        self.effects.last_lsn = outer.last_lsn;
+        self.effects.last_lsn = outer_effects.last_lsn;
         self.protocol.flush(now, &mut self.effects);
-        self.forward_effects(mapping, outer);
+        self.forward_effects(mapping, outer_effects);
     }
 
     /// Moves records and timers to the outer effects. Messages and events are left to the caller,
@@ -116,26 +118,26 @@ impl<P: Protocol> NestedProtocol<P> {
     fn forward_effects<O: Protocol>(
         &mut self,
         mapping: &impl OuterMapping<P, O>,
-        outer: &mut Effects<O>,
+        outer_effects: &mut Effects<O>,
     ) {
         let effects = &mut self.effects;
         // Check before draining: a sharded node gets here for every shard in every batch, and most
         // have no records.
         if effects.has_records() {
             let records = effects.records.drain(..);
-            outer
+            outer_effects
                 .records
                 .extend(records.map(|record| mapping.record(record)));
         }
-        outer.last_lsn = effects.last_lsn;
-        outer.forced_lsn = outer.forced_lsn.max(effects.forced_lsn);
+        outer_effects.last_lsn = effects.last_lsn;
+        outer_effects.forced_lsn = outer_effects.forced_lsn.max(effects.forced_lsn);
         if effects.has_timers() {
             let timers = effects.timers.drain(..);
-            let timers = timers.map(|(timer, range)| {
-                let range = range.map(|range| mapping.delay(timer, range));
-                (mapping.timer(timer), range)
+            let timers = timers.map(|(timer, delay_range)| {
+                let delay_range = delay_range.map(|delay_range| mapping.delay(timer, delay_range));
+                (mapping.timer(timer), delay_range)
             });
-            outer.timers.extend(timers);
+            outer_effects.timers.extend(timers);
         }
         if let Some(before) = effects.release_before.take() {
             self.released_before = self.released_before.max(before);
@@ -145,7 +147,7 @@ impl<P: Protocol> NestedProtocol<P> {
     /// Forwards messages: see [`OutgoingMessages::forward_messages`].
     pub(crate) fn forward_messages<O: Protocol>(
         &mut self,
-        outer: &mut Effects<O>,
+        outer_effects: &mut Effects<O>,
         route: impl FnMut(NodeId, P::Message, &mut Sink<'_, O>),
     ) {
         if !self.has_messages() {
@@ -153,7 +155,7 @@ impl<P: Protocol> NestedProtocol<P> {
         }
         let mut outgoing = OutgoingMessages::default();
         self.swap_messages(&mut outgoing);
-        outgoing.forward_messages(outer, route);
+        outgoing.forward_messages(outer_effects, route);
         self.swap_messages(&mut outgoing);
     }
 
@@ -173,17 +175,18 @@ impl<P: Protocol> NestedProtocol<P> {
     /// event.
     pub(crate) fn forward_events<O: Protocol>(
         &mut self,
-        outer: &mut Effects<O>,
+        outer_effects: &mut Effects<O>,
         map_event: impl Fn(P::Event) -> O::Event,
     ) {
         let early_count = core::mem::take(&mut self.effects.early_event_count);
         for (position, event) in self.effects.events.drain(..).enumerate() {
             if position < early_count
-                && outer.held_event_count + outer.early_event_count == outer.events.len()
+                && outer_effects.held_event_count + outer_effects.early_event_count
+                    == outer_effects.events.len()
             {
-                outer.early_event_count += 1;
+                outer_effects.early_event_count += 1;
             }
-            outer.events.push(map_event(event));
+            outer_effects.events.push(map_event(event));
         }
     }
 }

@@ -27,34 +27,34 @@ impl<G: Algorithm, P: Algorithm> PropertyNames<G, P> {
     const GROUP_PROPERTIES: &'static [&'static str] = <G::Invariants as Invariants<G>>::PROPERTIES;
     const OWN_PROPERTIES: &'static [&'static str] = &["one_disk", "leadership_is_proven"];
     const PADDED_NAMES: [&'static str; 64] = {
-        let mut all = [""; 64];
+        let mut names = [""; 64];
         let mut position = 0;
         let lists = [
             Self::OWN_PROPERTIES,
             Self::OUTER_PROPERTIES,
             Self::GROUP_PROPERTIES,
         ];
-        let mut list = 0;
-        while list < lists.len() {
+        let mut list_index = 0;
+        while list_index < lists.len() {
             let mut i = 0;
-            while i < lists[list].len() {
+            while i < lists[list_index].len() {
                 assert!(
                     position < Self::PROPERTIES_MAX,
                     "more properties than a list holds"
                 );
-                all[position] = lists[list][i];
+                names[position] = lists[list_index][i];
                 (position, i) = (position + 1, i + 1);
             }
-            list += 1;
+            list_index += 1;
         }
-        all
+        names
     };
     pub(crate) const ALL: &'static [&'static str] = {
-        let all: &'static [&'static str; 64] = &Self::PADDED_NAMES;
+        let names: &'static [&'static str; 64] = &Self::PADDED_NAMES;
         let count = Self::OWN_PROPERTIES.len()
             + Self::OUTER_PROPERTIES.len()
             + Self::GROUP_PROPERTIES.len();
-        all.split_at(count).0
+        names.split_at(count).0
     };
 }
 
@@ -91,9 +91,9 @@ impl<G: Algorithm, P: Algorithm> Clone for HostInvariants<G, P> {
 }
 
 impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
-    pub(crate) fn new(group: &G::Config, hosted_id: NodeId) -> Self {
+    pub(crate) fn new(group_config: &G::Config, hosted_id: NodeId) -> Self {
         Self {
-            group: G::Invariants::new(group),
+            group: G::Invariants::new(group_config),
             hosted_id,
             committed_records: SortedMap::new(),
             last_compared: SortedMap::new(),
@@ -109,16 +109,16 @@ impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
         &mut self,
         node: NodeId,
         host: &Host<G, P>,
-        outer: &mut P::Invariants,
+        outer_invariants: &mut P::Invariants,
     ) -> Result<(), Violation> {
         self.group.stepped(node, host.replica())?;
         for event in &host.last_batch_events {
             self.group.told(node, event)?;
         }
-        self.check_one_disk(node, host, outer)?;
+        self.check_one_disk(node, host, outer_invariants)?;
         self.check_leadership_is_proven(node, host)?;
         if let Some(hosted_node) = host.hosted_node() {
-            outer.stepped(self.hosted_id, hosted_node)?;
+            outer_invariants.stepped(self.hosted_id, hosted_node)?;
         }
         Ok(())
     }
@@ -127,28 +127,28 @@ impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
         &mut self,
         node: NodeId,
         host: &Host<G, P>,
-        outer: &mut P::Invariants,
+        outer_invariants: &mut P::Invariants,
     ) -> Result<(), Violation> {
         let last_compared = self.last_compared.entry(node).or_default();
         if *last_compared > host.log.last_lsn {
             // The replica has restarted or restored a snapshot.
             *last_compared = Lsn::ZERO;
         }
-        let previously_compared = core::mem::replace(last_compared, host.log.last_lsn);
-        for (lsn, record) in host.log.records_after(previously_compared) {
+        let previous_compared_lsn = core::mem::replace(last_compared, host.log.last_lsn);
+        for (lsn, record) in host.log.records_after(previous_compared_lsn) {
             self.check_counts[0] += 1;
             match self.committed_records.get(&lsn) {
-                Some(existing) if *existing == record => {}
-                Some(existing) => {
+                Some(existing_record) if *existing_record == record => {}
+                Some(existing_record) => {
                     return Err(Violation {
                         property: "one_disk",
                         detail: format!(
-                            "record {lsn} is {record:?} at node {node} and {existing:?} elsewhere"
+                            "record {lsn} is {record:?} at node {node} and {existing_record:?} elsewhere"
                         ),
                     });
                 }
                 None => {
-                    outer.durable(self.hosted_id, &record)?;
+                    outer_invariants.durable(self.hosted_id, &record)?;
                     self.committed_records.insert(lsn, record);
                 }
             }
@@ -170,7 +170,7 @@ impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
             self.latest_incarnation = hosted.incarnation;
             self.allowed_batches = core::mem::take(&mut self.held_batches);
         }
-        let (produced_batches, released_batches) = hosted.held_batches;
+        let (produced_batches, released_batches) = hosted.held_batch_counts;
         if hosted.incarnation == self.latest_incarnation {
             self.held_batches
                 .insert(node, (hosted.incarnation, produced_batches));

@@ -151,10 +151,10 @@ impl<R: Wire> Log<R> {
 
     /// Decodes the unreleased records after `lsn`.
     pub(super) fn records_after(&self, lsn: Lsn) -> impl Iterator<Item = (Lsn, R)> + '_ {
-        let first = self
+        let first_index = self
             .records
             .partition_point(|(record_lsn, _)| *record_lsn <= lsn);
-        self.records.range(first..).map(|(lsn, bytes)| {
+        self.records.range(first_index..).map(|(lsn, bytes)| {
             let record = R::decode(bytes.to_bytes());
             (*lsn, record.expect("only valid records are kept"))
         })
@@ -167,19 +167,22 @@ impl<R: Wire> Log<R> {
         }
     }
 
-    /// Detaches the newest record from the buffer of its entry. `original` is the same encoding in
+    /// Detaches the newest record from the buffer of its entry. `original_encoding` is the same encoding in
     /// memory that the hosted node keeps anyway. Without it, the record is copied.
-    pub(super) fn detach_last(&mut self, original: Option<Rope>) {
+    pub(super) fn detach_last(&mut self, original_encoding: Option<Rope>) {
         if let Some((_, record)) = self.records.back_mut() {
             let copy = || Encoding::Contiguous(Bytes::copy_from_slice(&record.to_bytes()));
-            let detached = original.map_or_else(copy, Encoding::Sliced);
+            let detached_encoding = original_encoding.map_or_else(copy, Encoding::Sliced);
             assert_eq!(
-                detached.len(),
+                detached_encoding.len(),
                 record.len(),
                 "the host wrote another record"
             );
-            debug_assert!(detached == *record, "the host wrote another record");
-            *record = detached;
+            debug_assert!(
+                detached_encoding == *record,
+                "the host wrote another record"
+            );
+            *record = detached_encoding;
         }
     }
 
@@ -342,16 +345,16 @@ mod tests {
     }
 
     /// A command with some bytes of the record, from incarnation `incarnation`.
-    fn part_command(incarnation: u32, bytes: core::ops::Range<usize>) -> Bytes {
+    fn part_command(incarnation: u32, byte_range: core::ops::Range<usize>) -> Bytes {
         let full_record = encoded(&test_record());
-        let end = bytes.end.min(full_record.len());
+        let end = byte_range.end.min(full_record.len());
         encoded(&PartCommand::Part {
             run: Boot(incarnation),
             previous: Lsn(0),
             lsn: Lsn(1),
-            at: bytes.start as u64,
+            at: byte_range.start as u64,
             is_last: end == full_record.len(),
-            bytes: Bytes::copy_from_slice(&full_record[bytes.start..end]),
+            bytes: Bytes::copy_from_slice(&full_record[byte_range.start..end]),
         })
     }
 

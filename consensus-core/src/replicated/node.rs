@@ -288,16 +288,19 @@ impl<H: Hosting> Replicated<H> {
     /// and to the group's leader, since either may be out of date. If the hosted node has been
     /// silent, they go to every replica.
     fn forward_local_output(&mut self, now: Time, effects: &mut Effects<Self>) {
-        let host = self.latest_incarnation().1;
-        let leader = self.replica().and_then(|host| host.leader);
+        let last_known_host = self.latest_incarnation().1;
+        let leader = self
+            .replica()
+            .and_then(|last_known_host| last_known_host.leader);
         let is_hosted_silent = now.since(self.last_hosted_message_at) > HOSTED_SILENCE_TIMEOUT;
         let (replicas, router) = (&self.config.replicas, &mut self.router);
         self.local.forward_messages(effects, |to, message, send| {
             if to != HOSTED {
                 return router.send(now, to, Message::Own(message), send);
             }
-            let may_be_host =
-                |node: &NodeId| is_hosted_silent || Some(*node) == host || Some(*node) == leader;
+            let may_be_host = |node: &NodeId| {
+                is_hosted_silent || Some(*node) == last_known_host || Some(*node) == leader
+            };
             for node in replicas.iter().copied().filter(may_be_host) {
                 router.send(now, node, Message::ToHosted(message.clone()), send);
             }
@@ -343,9 +346,9 @@ impl<H: Hosting> Replicated<H> {
             return self.step_local(now, Input::Request(request), effects);
         }
         // Rejections depend on no record.
-        let justification = Early::Authority(Lsn::ZERO);
+        let early_reason = Early::Authority(Lsn::ZERO);
         if let Some(event) = H::mistake(&request) {
-            return effects.emit_early(event, justification);
+            return effects.emit_early(event, early_reason);
         }
         if let Some(host) = &mut self.host
             && host.protocol.hosted_incarnation().is_some()
@@ -353,7 +356,7 @@ impl<H: Hosting> Replicated<H> {
             return host.protocol.step_hosted(now, Input::Request(request));
         }
         if let Some(event) = H::refusal(&request, self.host_hint()) {
-            effects.emit_early(event, justification);
+            effects.emit_early(event, early_reason);
         }
     }
 

@@ -91,13 +91,14 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             {
                 return;
             }
-            let (start, size) = (pending_snapshot.written_bytes, pending_snapshot.state.len());
-            pending_snapshot.written_bytes = size.min(start + PIECE_BYTES);
+            let (piece_offset, state_bytes) =
+                (pending_snapshot.written_bytes, pending_snapshot.state.len());
+            pending_snapshot.written_bytes = state_bytes.min(piece_offset + PIECE_BYTES);
             let state = pending_snapshot
                 .state
-                .slice(start..pending_snapshot.written_bytes);
-            if pending_snapshot.written_bytes < size {
-                let manifest = piece_manifest(pending_snapshot.manifest.id, start);
+                .slice(piece_offset..pending_snapshot.written_bytes);
+            if pending_snapshot.written_bytes < state_bytes {
+                let manifest = piece_manifest(pending_snapshot.manifest.id, piece_offset);
                 let piece_lsn = effects.persist(Record::Snapshot { manifest, state });
                 pending_snapshot.written_lsns = Some((
                     pending_snapshot
@@ -110,10 +111,10 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             // A lazy write is enough: the group's record that depends on the snapshot forces it to
             // disk.
             let manifest = pending_snapshot.manifest.clone();
-            let last = effects.persist_lazily(Record::Snapshot { manifest, state });
+            let last_lsn = effects.persist_lazily(Record::Snapshot { manifest, state });
             let first_lsn = pending_snapshot
                 .written_lsns
-                .map_or(last, |(first, _)| first);
+                .map_or(last_lsn, |(first, _)| first);
             if let Some(written_snapshot) = self.pending_snapshots.pop_front() {
                 self.on_snapshot_written(written_snapshot, first_lsn);
             }
@@ -157,10 +158,10 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             .pending_snapshots
             .front()
             .and_then(|pending_snapshot| pending_snapshot.written_lsns);
-        let first_written = written_range.map(|(first, _)| first);
+        let first_written_lsn = written_range.map(|(first, _)| first);
         self.prune_snapshots()
             .into_iter()
-            .chain(first_written)
+            .chain(first_written_lsn)
             .min()
     }
 }

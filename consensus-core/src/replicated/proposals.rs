@@ -62,8 +62,8 @@ impl Proposals {
     /// Takes the next proposal, unless too many bytes are in flight. `last_queued_lsn` is the last record
     /// that was queued or recovered.
     pub(super) fn next_proposal(&mut self, last_queued_lsn: Lsn) -> Option<Commands> {
-        let bytes: usize = self.in_flight.iter().map(|proposal| proposal.bytes).sum();
-        if bytes >= IN_FLIGHT_BYTES_MAX {
+        let in_flight_bytes: usize = self.in_flight.iter().map(|proposal| proposal.bytes).sum();
+        if in_flight_bytes >= IN_FLIGHT_BYTES_MAX {
             return None;
         }
         let part = self.next_checkpoint_part(last_queued_lsn);
@@ -88,28 +88,28 @@ impl Proposals {
         if !checkpoint.is_part_due(self.in_flight.iter().any(|part| part.is_background)) {
             return None;
         }
-        let previous = self
+        let previous_lsn = self
             .queued_records
             .front()
             .map_or(last_queued_lsn, |next| next.previous_lsn);
-        let commands = checkpoint.next_part(previous);
-        Some((commands, (previous, checkpoint.proposed_bytes)))
+        let commands = checkpoint.next_part(previous_lsn);
+        Some((commands, (previous_lsn, checkpoint.proposed_bytes)))
     }
 
     /// Takes the waiting commands that fit into one proposal, but at least one.
     fn merge_queued_records(&mut self) -> Option<(Commands, LogPosition)> {
-        let size = |splitter: &RecordSplitter| splitter.next_bytes() + ENVELOPE_BYTES;
+        let command_bytes = |splitter: &RecordSplitter| splitter.next_bytes() + ENVELOPE_BYTES;
         let mut batch_bytes = 0;
         for splitter in &self.queued_records {
-            if batch_bytes > 0 && batch_bytes + size(splitter) > PROPOSAL_BYTES_MAX {
+            if batch_bytes > 0 && batch_bytes + command_bytes(splitter) > PROPOSAL_BYTES_MAX {
                 break;
             }
-            batch_bytes += size(splitter);
+            batch_bytes += command_bytes(splitter);
         }
         let (mut commands, mut end_position) = (Commands::with_room(batch_bytes), None);
         while let Some(splitter) = self.queued_records.front_mut()
             && (commands.is_empty()
-                || commands.payload_bytes() + size(splitter) <= PROPOSAL_BYTES_MAX)
+                || commands.payload_bytes() + command_bytes(splitter) <= PROPOSAL_BYTES_MAX)
         {
             end_position = Some(splitter.push_next(&mut commands));
             if splitter.is_complete() {
@@ -119,22 +119,24 @@ impl Proposals {
         Some((commands, end_position?))
     }
 
-    /// Notes, at the end of a batch, that all proposals so far are in local records up to `last`.
-    pub(super) fn mark_written(&mut self, last: Lsn) {
+    /// Notes, at the end of a batch, that all proposals so far are in local records up to `last_lsn`.
+    pub(super) fn mark_written(&mut self, last_lsn: Lsn) {
         for proposal in self.in_flight.iter_mut().rev() {
             if proposal.last_local_lsn.is_some() {
                 break;
             }
-            proposal.last_local_lsn = Some(last);
+            proposal.last_local_lsn = Some(last_lsn);
         }
     }
 
     /// Retires the proposals that are both committed (up to `committed_position`) and locally durable (up to
-    /// `durable`).
-    pub(super) fn retire_completed(&mut self, committed_position: LogPosition, durable: Lsn) {
+    /// `durable_lsn`).
+    pub(super) fn retire_completed(&mut self, committed_position: LogPosition, durable_lsn: Lsn) {
         let is_complete = |proposal: &Proposal| {
             proposal.end_position <= committed_position
-                && proposal.last_local_lsn.is_some_and(|last| last <= durable)
+                && proposal
+                    .last_local_lsn
+                    .is_some_and(|last| last <= durable_lsn)
         };
         while self.in_flight.front().is_some_and(is_complete) {
             self.in_flight.pop_front();
@@ -197,9 +199,9 @@ mod tests {
         assert_eq!(proposals.next_proposal(Lsn(100)), None);
     }
 
-    /// Proposals with a pending checkpoint of 1 + `parts` parts of 1,000 bytes.
-    fn with_checkpoint(parts: usize) -> Proposals {
-        let slices = ["head".into(), alloc::vec![7; 1_000 * parts].into()];
+    /// Proposals with a pending checkpoint of 1 + `part_count` parts of 1,000 bytes.
+    fn with_checkpoint(part_count: usize) -> Proposals {
+        let slices = ["head".into(), alloc::vec![7; 1_000 * part_count].into()];
         Proposals {
             checkpoint: Some(PendingCheckpoint::new(Boot(1), slices, 1_000)),
             ..Proposals::default()

@@ -59,12 +59,12 @@ impl Rope {
 
     /// Replaces the last slice with the same range of `original`, if their bytes are equal.
     pub(super) fn share_last(&mut self, original: &Self) {
-        if let Some((end, last)) = self.slices.last_mut()
+        if let Some((end, last_slice)) = self.slices.last_mut()
             && *end <= original.len()
         {
-            let shared = original.slice(*end - last.len()..*end);
-            if shared == *last {
-                *last = shared;
+            let shared_slice = original.slice(*end - last_slice.len()..*end);
+            if shared_slice == *last_slice {
+                *last_slice = shared_slice;
             }
         }
     }
@@ -72,21 +72,21 @@ impl Rope {
     /// The bytes of `range`. They are copied only if they span several slices.
     pub(super) fn slice(&self, range: Range<usize>) -> Bytes {
         assert!(range.end <= self.len(), "{range:?} exceeds the rope");
-        let first = self.slices.partition_point(|(end, _)| *end <= range.start);
-        let mut joined = Vec::new();
-        for (end, slice) in &self.slices[first..] {
+        let first_index = self.slices.partition_point(|(end, _)| *end <= range.start);
+        let mut joined_bytes = Vec::new();
+        for (end, slice) in &self.slices[first_index..] {
             let start = end - slice.len();
             let range_in_slice = range.start.saturating_sub(start)..range.end.min(*end) - start;
             if range_in_slice.len() == range.len() {
                 return slice.slice(range_in_slice);
             }
-            joined.reserve_exact(range.len() - joined.len());
-            joined.extend_from_slice(&slice[range_in_slice]);
+            joined_bytes.reserve_exact(range.len() - joined_bytes.len());
+            joined_bytes.extend_from_slice(&slice[range_in_slice]);
             if *end >= range.end {
                 break;
             }
         }
-        joined.into()
+        joined_bytes.into()
     }
 
     pub(super) fn to_bytes(&self) -> Bytes {
@@ -131,11 +131,11 @@ mod tests {
     #[test]
     fn only_equal_bytes_are_shared() {
         let original = Rope::from(Bytes::from("abcd"));
-        for (last, is_shared) in [("cd", true), ("cx", false), ("cde", false)] {
-            let copy = Bytes::copy_from_slice(last.as_bytes());
+        for (last_slice, is_shared) in [("cd", true), ("cx", false), ("cde", false)] {
+            let copy = Bytes::copy_from_slice(last_slice.as_bytes());
             let mut rope = Rope::from_iter(["ab".into(), copy.clone()]);
             rope.share_last(&original);
-            assert_eq!(rope.slice(2..rope.len()), last);
+            assert_eq!(rope.slice(2..rope.len()), last_slice);
             assert_eq!(copy.is_unique(), is_shared);
         }
     }

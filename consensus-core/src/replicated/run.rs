@@ -237,10 +237,10 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     /// On the host, keeps the record that `run` has just committed only once in memory.
     fn detach_record(&mut self, lsn: Lsn, run: &Run) {
         if let Role::Hosting(hosted) = &mut self.role {
-            let original = hosted.take_shared_encoding(lsn);
+            let original_encoding = hosted.take_shared_encoding(lsn);
             // A short record would keep the long ones of its run alive.
-            if original.is_some() || run.payload_bytes() >= SHARED_BYTES_MIN {
-                self.log.detach_last(original);
+            if original_encoding.is_some() || run.payload_bytes() >= SHARED_BYTES_MIN {
+                self.log.detach_last(original_encoding);
             }
         }
     }
@@ -334,19 +334,20 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             let Role::Hosting(hosted) = &mut self.role else {
                 return;
             };
-            let (committed_position, durable) = (self.log.current_position(), effects.durable());
+            let (committed_position, durable_lsn) =
+                (self.log.current_position(), effects.durable());
             hosted
                 .proposals
-                .retire_completed(committed_position, durable);
+                .retire_completed(committed_position, durable_lsn);
             let had_unproposed_records = hosted.has_unproposed_records();
             let skips_leadership_proof = self.config.skips_leadership_proof;
             let mut requests =
                 hosted.end_batch(now, skips_leadership_proof, &mut self.last_token, effects);
             let incarnation = hosted.incarnation;
-            for (timer, range) in hosted.take_timers() {
+            for (timer, delay_range) in hosted.take_timers() {
                 effects
                     .timers
-                    .push((Timer::Hosted(incarnation, timer), range));
+                    .push((Timer::Hosted(incarnation, timer), delay_range));
             }
             if hosted.has_unproposed_records() && !had_unproposed_records {
                 effects.set_timer(Timer::Lazy(incarnation), LAZY_PROPOSAL_DELAY);
@@ -365,7 +366,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     /// If the hosted node's log has grown large, asks the node to rewrite the live records in its
     /// older half.
     fn reclaim_hosted(&mut self, now: Time) {
-        let (interval, count) = (self.config.reclaim_every, self.log.count());
+        let (reclaim_interval, record_count) = (self.config.reclaim_every, self.log.count());
         let Role::Hosting(hosted) = &mut self.role else {
             return;
         };
@@ -379,14 +380,18 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         // reclaim exactly up to the checkpoint. If the log grows without a new checkpoint, as with
         // transactions that abort, fall back to the general rule. A small checkpoint is treated
         // alike if much precedes it, because it may have been taken to free disk space.
-        if let Some((checkpoint, live_bytes)) = hosted.checkpoint()
+        if let Some((checkpoint_lsn, live_bytes)) = hosted.checkpoint()
             && (growth::default_log_bytes_before_rewrite(live_bytes) > 0
                 || self.log.bytes() > live_bytes + super::NEGLIGIBLE_BYTES)
         {
-            if self.log.lsn_at(0).is_some_and(|oldest| oldest < checkpoint) {
-                if self.log.last_lsn >= checkpoint.max(hosted.next_reclaim_lsn) {
+            if self
+                .log
+                .lsn_at(0)
+                .is_some_and(|oldest_lsn| oldest_lsn < checkpoint_lsn)
+            {
+                if self.log.last_lsn >= checkpoint_lsn.max(hosted.next_reclaim_lsn) {
                     (self.bytes_since_reclaim, self.rewritten_bytes) = (0, 0);
-                    hosted.handle(now, Input::Reclaim(checkpoint));
+                    hosted.handle(now, Input::Reclaim(checkpoint_lsn));
                     hosted.next_reclaim_lsn = hosted.last_lsn().next();
                 }
                 return;
@@ -399,21 +404,22 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
         // Count bytes as well as records, because a snapshot holds them all. Rewritten bytes count
         // as new too, so require twice their size, or each reclaim would trigger the next.
-        let threshold = RECLAIM_BYTES.max(2 * self.rewritten_bytes);
-        let exceeds_threshold = self.bytes_since_reclaim >= threshold && count > 0;
+        let threshold_bytes = RECLAIM_BYTES.max(2 * self.rewritten_bytes);
+        let exceeds_threshold = self.bytes_since_reclaim >= threshold_bytes && record_count > 0;
         if exceeds_threshold
-            || (count >= interval.max(1) && self.log.last_lsn >= hosted.next_reclaim_lsn)
+            || (record_count >= reclaim_interval.max(1)
+                && self.log.last_lsn >= hosted.next_reclaim_lsn)
         {
             self.bytes_since_reclaim = 0;
-            if let Some(before) = self.log.lsn_at(count / 2) {
-                let written_before = hosted.batch_bytes();
+            if let Some(before) = self.log.lsn_at(record_count / 2) {
+                let batch_bytes_before = hosted.batch_bytes();
                 hosted.handle(now, Input::Reclaim(before));
-                self.rewritten_bytes = hosted.batch_bytes() - written_before;
+                self.rewritten_bytes = hosted.batch_bytes() - batch_bytes_before;
             }
             // Only records after the rewritten ones count towards the next reclaim. With more than
-            // `interval` live records, each reclaim would otherwise trigger the next, and the
+            // `reclaim_interval` live records, each reclaim would otherwise trigger the next, and the
             // rewrites would crowd out the transactions that could end those records.
-            hosted.next_reclaim_lsn = Lsn(hosted.last_lsn().0 + interval as u64 / 8 + 1);
+            hosted.next_reclaim_lsn = Lsn(hosted.last_lsn().0 + reclaim_interval as u64 / 8 + 1);
         }
     }
 }

@@ -206,7 +206,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         offset: u64,
         effects: &mut Effects<Self>,
     ) {
-        let size = self
+        let snapshot_bytes = self
             .stored_snapshot(id)
             .map_or(0, |snapshot| snapshot.state.len());
         let transfer = self.outgoing_transfers.get_mut(&to);
@@ -228,9 +228,12 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             self.group_requests
                 .push(Request::SnapshotProgress { peer, id, bytes });
         }
-        match usize::try_from(offset).ok().filter(|start| *start < size) {
+        match usize::try_from(offset)
+            .ok()
+            .filter(|start| *start < snapshot_bytes)
+        {
             Some(start) => {
-                let end = size.min(start.saturating_add(part_bytes));
+                let end = snapshot_bytes.min(start.saturating_add(part_bytes));
                 self.send_part(to, id, start..end, effects);
             }
             None => {
@@ -269,10 +272,16 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         part: &[u8],
         effects: &mut Effects<Self>,
     ) {
-        let (id, size) = (manifest.id, manifest.size);
+        let (id, snapshot_bytes) = (manifest.id, manifest.size);
         let is_known = manifest.index <= self.applied_index || self.is_writing_snapshot(id);
         if part.is_empty() && (is_known || self.stored_snapshot(id).is_some()) {
-            effects.send(from, Message::SnapshotWanted { id, at: size });
+            effects.send(
+                from,
+                Message::SnapshotWanted {
+                    id,
+                    at: snapshot_bytes,
+                },
+            );
         }
         if is_known {
             return;

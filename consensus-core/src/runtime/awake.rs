@@ -25,11 +25,11 @@ const QUEUEING_DELAY_MAX: Duration = super::timeout_scaler::ROUND_TRIP_MAX;
 pub struct AwakeGroups(Arc<AtomicUsize>);
 
 impl AwakeGroups {
-    /// The queueing delay that is added to each round trip while `groups` groups are awake.
+    /// The queueing delay that is added to each round trip while `group_count` groups are awake.
     #[must_use]
-    pub fn queue_of(groups: usize) -> Duration {
-        let groups = u32::try_from(groups).unwrap_or(u32::MAX);
-        (DELAY_PER_GROUP * groups).min(QUEUEING_DELAY_MAX)
+    pub fn queue_of(group_count: usize) -> Duration {
+        let group_count = u32::try_from(group_count).unwrap_or(u32::MAX);
+        (DELAY_PER_GROUP * group_count).min(QUEUEING_DELAY_MAX)
     }
 
     /// Registers a starting group, as awake.
@@ -90,27 +90,33 @@ mod tests {
     #[test]
     fn a_group_counts_as_awake_until_it_quiesces_or_is_dropped() {
         let awake_groups = AwakeGroups::default();
-        let (mut first, mut other) = (awake_groups.register(), awake_groups.register());
-        let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
-        other.set_awake(true);
+        let (mut first_group, mut other_group) = (awake_groups.register(), awake_groups.register());
+        let at_second = |seconds| Time::ZERO + Duration::from_secs(seconds);
+        other_group.set_awake(true);
         assert_eq!(
-            (first.queueing_delay(at(0)), other.queueing_delay(at(0))),
+            (
+                first_group.queueing_delay(at_second(0)),
+                other_group.queueing_delay(at_second(0))
+            ),
             (DELAY_PER_GROUP, DELAY_PER_GROUP)
         );
-        other.set_awake(false);
-        other.set_awake(false);
+        other_group.set_awake(false);
+        other_group.set_awake(false);
         assert_eq!(
-            first.queueing_delay(at(0) + 2 * DELAY_PER_GROUP),
+            first_group.queueing_delay(at_second(0) + 2 * DELAY_PER_GROUP),
             DELAY_PER_GROUP / 2,
             "not immediately"
         );
         assert_eq!(
-            (first.queueing_delay(at(1)), other.queueing_delay(at(1))),
+            (
+                first_group.queueing_delay(at_second(1)),
+                other_group.queueing_delay(at_second(1))
+            ),
             (Duration::ZERO, DELAY_PER_GROUP)
         );
-        other.set_awake(true);
-        assert_eq!(first.queueing_delay(at(2)), DELAY_PER_GROUP);
-        drop(other);
-        assert_eq!(first.queueing_delay(at(3)), Duration::ZERO);
+        other_group.set_awake(true);
+        assert_eq!(first_group.queueing_delay(at_second(2)), DELAY_PER_GROUP);
+        drop(other_group);
+        assert_eq!(first_group.queueing_delay(at_second(3)), Duration::ZERO);
     }
 }

@@ -47,8 +47,9 @@ struct LogLag {
 }
 
 impl LogLag {
-    fn measure(&mut self, now: Time, applied: Option<Index>) -> Option<Lag> {
-        let (local_index, leader_commit) = (applied.unwrap_or(self.commits.0), self.commits.1);
+    fn measure(&mut self, now: Time, applied_index: Option<Index>) -> Option<Lag> {
+        let (local_index, leader_commit) =
+            (applied_index.unwrap_or(self.commits.0), self.commits.1);
         if leader_commit.is_some_and(|leader_commit| local_index >= leader_commit) {
             (self.target, self.is_caught_up) = (None, true);
             return None;
@@ -86,9 +87,12 @@ impl LagTracker {
     }
 
     /// The lag of the first log that is behind. Call it after each update.
-    pub(super) fn measure(&mut self, now: Time, applied: Index) -> Option<Lag> {
-        let applied = self.uses_applied_index.then_some(applied);
-        let lags = self.logs.iter_mut().map(|log| log.measure(now, applied));
+    pub(super) fn measure(&mut self, now: Time, applied_index: Index) -> Option<Lag> {
+        let applied_index = self.uses_applied_index.then_some(applied_index);
+        let lags = self
+            .logs
+            .iter_mut()
+            .map(|log| log.measure(now, applied_index));
         lags.fold(None, Option::or)
     }
 
@@ -104,38 +108,38 @@ mod tests {
 
     /// The state after `tick` tenths of a second.
     fn lag(
-        catch_up: &mut LagTracker,
+        tracker: &mut LagTracker,
         tick: u64,
-        applied: u64,
+        applied_index: u64,
         leader_commit: Option<u64>,
     ) -> Option<Lag> {
-        catch_up.update(&[(Index(applied), leader_commit.map(Index))], true);
-        catch_up.measure(Time::from_nanos(tick * 100_000_000), Index(applied))
+        tracker.update(&[(Index(applied_index), leader_commit.map(Index))], true);
+        tracker.measure(Time::from_nanos(tick * 100_000_000), Index(applied_index))
     }
 
     #[test]
     fn a_restarted_replica_is_behind_until_it_has_the_entries_of_the_leader() {
-        let catch_up = &mut LagTracker::default();
-        assert_eq!(lag(catch_up, 0, 0, None), Some(Lag::Unknown));
-        assert_eq!(lag(catch_up, 0, 0, Some(1)), Some(Lag::Entries(1)));
+        let tracker = &mut LagTracker::default();
+        assert_eq!(lag(tracker, 0, 0, None), Some(Lag::Unknown));
+        assert_eq!(lag(tracker, 0, 0, Some(1)), Some(Lag::Entries(1)));
         for tick in 1..200 {
             assert_eq!(
-                lag(catch_up, tick, tick, Some(200)),
+                lag(tracker, tick, tick, Some(200)),
                 Some(Lag::Entries(200 - tick))
             );
         }
-        assert_eq!(lag(catch_up, 200, 200, Some(200)), None);
+        assert_eq!(lag(tracker, 200, 200, Some(200)), None);
     }
 
     #[test]
     fn load_and_short_stalls_do_not_make_the_verdict_flap() {
-        let (catch_up, mut applied, mut changes) = (&mut LagTracker::default(), 0, Vec::new());
+        let (tracker, mut applied_index, mut changes) = (&mut LagTracker::default(), 0, Vec::new());
         for tick in 1..300 {
             // The replica never has the newest entries, and stalls for two and for five seconds.
             if !(50..70).contains(&tick) && !(100..150).contains(&tick) {
-                applied = 1000 * (tick - 1);
+                applied_index = 1000 * (tick - 1);
             }
-            let is_caught_up = lag(catch_up, tick, applied, Some(1000 * tick)).is_none();
+            let is_caught_up = lag(tracker, tick, applied_index, Some(1000 * tick)).is_none();
             if changes
                 .last()
                 .is_none_or(|(_, was_caught_up)| *was_caught_up != is_caught_up)
@@ -148,13 +152,13 @@ mod tests {
 
     #[test]
     fn one_lagging_shard_makes_the_node_lag() {
-        let mut catch_up = LagTracker::default();
-        catch_up.update(
+        let mut tracker = LagTracker::default();
+        tracker.update(
             &[(Index(5), Some(Index(5))), (Index(2), Some(Index(9)))],
             false,
         );
         assert_eq!(
-            catch_up.measure(Time::ZERO, Index::ZERO),
+            tracker.measure(Time::ZERO, Index::ZERO),
             Some(Lag::Entries(7))
         );
     }

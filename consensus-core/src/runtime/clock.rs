@@ -94,26 +94,26 @@ fn suspended(reading: Reading) -> Duration {
     static CACHED_NANOS: AtomicU64 = AtomicU64::new(0);
     /// In nanoseconds. Any real suspension is longer than this.
     const SUSPEND_NANOS_MIN: u64 = 1_000_000;
-    let read = |clock| {
+    let read_nanos = |clock| {
         let now = clock_gettime(clock);
         now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
     };
     // Read in this order, so that preemption between the two readings makes the result too small
     // and never too large.
     let measure = || {
-        let boottime_nanos = read(ClockId::Boottime);
-        boottime_nanos.saturating_sub(read(ClockId::Monotonic))
+        let boottime_nanos = read_nanos(ClockId::Boottime);
+        boottime_nanos.saturating_sub(read_nanos(ClockId::Monotonic))
     };
-    let mut cached = CACHED_NANOS.load(Relaxed);
-    if reading == Reading::Fresh && measure() > cached + SUSPEND_NANOS_MIN {
+    let mut cached_nanos = CACHED_NANOS.load(Relaxed);
+    if reading == Reading::Fresh && measure() > cached_nanos + SUSPEND_NANOS_MIN {
         // This is rare. Errors are always negative, so the largest of several samples is the most
         // accurate.
         let best_sample = (0..16).map(|_| measure()).max().unwrap_or_default();
-        cached = CACHED_NANOS
+        cached_nanos = CACHED_NANOS
             .fetch_max(best_sample, Relaxed)
             .max(best_sample);
     }
-    Duration::from_nanos(cached)
+    Duration::from_nanos(cached_nanos)
 }
 
 /// The total time for which this machine has slept since the first call. On macOS,
@@ -154,12 +154,12 @@ impl TimerRng {
 
     /// A random duration in `range`, or its start if the range is empty.
     pub(super) fn random_duration(&mut self, range: &RangeInclusive<Duration>) -> Duration {
-        let nanos = |span: &Duration| u64::try_from(span.as_nanos()).unwrap_or(u64::MAX);
-        let (min, max) = (nanos(range.start()), nanos(range.end()));
-        if min >= max {
+        let nanos = |duration: &Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+        let (min_nanos, max_nanos) = (nanos(range.start()), nanos(range.end()));
+        if min_nanos >= max_nanos {
             return *range.start();
         }
-        Duration::from_nanos(self.0.random_range(min..=max))
+        Duration::from_nanos(self.0.random_range(min_nanos..=max_nanos))
     }
 }
 
@@ -177,18 +177,18 @@ mod tests {
     async fn the_clock_advances_while_the_machine_is_suspended() {
         let clock =
             Clock::with_suspend_source(|_| Duration::from_millis(SUSPENDED_MILLIS.load(Relaxed)));
-        let before = clock.now();
+        let start_time = clock.now();
         let hour = Duration::from_secs(3600);
         SUSPENDED_MILLIS.fetch_add(3_600_000, Relaxed);
-        assert_eq!(clock.now(), before + hour);
+        assert_eq!(clock.now(), start_time + hour);
         let one_second = Duration::from_secs(1);
         assert_eq!(
-            clock.instant_of(before + hour + one_second),
+            clock.instant_of(start_time + hour + one_second),
             Instant::now() + one_second
         );
         assert_eq!(
             clock.time_of(Instant::now() + one_second),
-            before + hour + one_second
+            start_time + hour + one_second
         );
     }
 }

@@ -15,8 +15,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(1);
 type Slot = Mutex<Option<(Box<dyn Send>, oneshot::Sender<()>)>>;
 
 fn drop_slot_value(slot: &Slot) {
-    let pending = lock(slot).take();
-    if let Some((value, done_tx)) = pending {
+    let slot_contents = lock(slot).take();
+    if let Some((value, done_tx)) = slot_contents {
         drop(value);
         // The caller may have stopped waiting.
         let _ = done_tx.send(());
@@ -115,7 +115,7 @@ mod tests {
             assert!(close_aside(DropThreadReporter(sender)).await);
             drop(release_tx);
         });
-        let threads: Vec<_> = receiver.iter().collect();
-        assert_eq!(threads, ["of the runtime", "closing"]);
+        let thread_names: Vec<_> = receiver.iter().collect();
+        assert_eq!(thread_names, ["of the runtime", "closing"]);
     }
 }

@@ -85,11 +85,11 @@ impl<M: Wire + Send + 'static> LatencyTransport<M> {
 impl<M: Wire + Send + 'static> Transport<M> for LatencyTransport<M> {
     fn send(&mut self, to: NodeId, message: M) {
         let link = self.peers.iter().find(|(peer, _)| *peer == to);
-        if let (Some((_, peer)), Some(latency)) =
+        if let (Some((_, link_sender)), Some(latency)) =
             (link, self.distances.latency_between(self.node, to))
         {
             // Drop the message if too many are in flight, as a real link would.
-            let _ = peer.try_send((Instant::now() + latency, message));
+            let _ = link_sender.try_send((Instant::now() + latency, message));
         }
     }
 
@@ -97,11 +97,11 @@ impl<M: Wire + Send + 'static> Transport<M> for LatencyTransport<M> {
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
         let open_links = self.peers.iter().filter(|(_, link)| !link.is_closed());
-        let peers = open_links.filter_map(|(peer, _)| {
+        let round_trips = open_links.filter_map(|(peer, _)| {
             let latency = self.distances.latency_between(self.node, *peer)?;
             Some((*peer, latency * 2))
         });
-        peers.collect()
+        round_trips.collect()
     }
 }
 
@@ -111,10 +111,10 @@ impl<M: Wire + Send + 'static> Transport<M> for LatencyTransport<M> {
 /// If the protocol's options are invalid for that many nodes.
 ///
 /// # Panics
-/// Outside a tokio runtime, or if `nodes` is not a valid number of members.
+/// Outside a tokio runtime, or if `node_count` is not a valid number of members.
 pub fn distant_cluster<A: Runnable>(
-    nodes: u16,
-    protocol: &A::Options,
+    node_count: u16,
+    protocol_options: &A::Options,
     options: &Options,
     distances: &Distances,
 ) -> Result<Vec<Running<A>>, NodeError> {
@@ -122,7 +122,7 @@ pub fn distant_cluster<A: Runnable>(
         idle_poll: Duration::ZERO,
         ..options.clone()
     };
-    let parts = parts::<A>(nodes, protocol, &options);
+    let parts = parts::<A>(node_count, protocol_options, &options);
     let inboxes: Vec<_> = parts
         .iter()
         .map(|parts| (parts.node, parts.inbox.clone()))

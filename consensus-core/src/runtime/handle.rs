@@ -165,15 +165,15 @@ impl Handle {
             return Reply(ReplyState::Rejected(Refusal::ShuttingDown));
         }
         // An empty queue accepts a body that exceeds the byte limit.
-        let bytes = queue.bytes + body.len();
+        let queued_bytes = queue.bytes + body.len();
         let is_full = queue.calls.len() >= self.0.count_limit
-            || (bytes > self.0.bytes_limit && !queue.calls.is_empty());
+            || (queued_bytes > self.0.bytes_limit && !queue.calls.is_empty());
         if is_full && manage_request.is_none() {
             queue.has_rejected = true;
             self.0.counters.refused_busy.add_shared(1);
             return Reply(ReplyState::Rejected(Refusal::Busy));
         }
-        queue.bytes = bytes;
+        queue.bytes = queued_bytes;
         queue.submitted_count += 1;
         let accepted_at = queue
             .submitted_count
@@ -220,8 +220,8 @@ impl Calls {
         self.open_limit.load(Relaxed)
     }
 
-    pub(super) fn set_open_limit(&self, calls: usize) {
-        self.open_limit.store(calls, Relaxed);
+    pub(super) fn set_open_limit(&self, open_calls_max: usize) {
+        self.open_limit.store(open_calls_max, Relaxed);
     }
 
     pub(super) fn set_commit_delay(&self, delay: Duration) {
@@ -255,25 +255,25 @@ impl Calls {
         }
     }
 
-    /// Drains the queue into `calls`, which must be empty, and `abandoned`. Does nothing during a
+    /// Drains the queue into `calls`, which must be empty, and `abandoned_calls`. Does nothing during a
     /// commit delay.
     pub(super) fn take_queued(
         &self,
         calls: &mut VecDeque<QueuedCall>,
-        abandoned: &mut Vec<CallId>,
+        abandoned_calls: &mut Vec<CallId>,
     ) {
         debug_assert!(calls.is_empty(), "calls taken before are still there");
         let mut queue = lock(&self.queue);
         if queue
             .delayed_until
-            .is_some_and(|until| Instant::now() < until)
+            .is_some_and(|delayed_until| Instant::now() < delayed_until)
         {
             return;
         }
         queue.delayed_until = None;
         mem::swap(&mut queue.calls, calls);
         (queue.bytes, queue.has_rejected) = (0, false);
-        abandoned.append(&mut queue.abandoned);
+        abandoned_calls.append(&mut queue.abandoned);
         if mem::take(&mut queue.has_blocked_callers) {
             self.capacity_freed.notify_waiters();
         }

@@ -124,17 +124,17 @@ fn update_lag(counters: &Counters, rosters: &[Roster], log: Option<&LogView>, ha
         true => (roster.committed, Some(roster.committed)),
         false => (roster.committed, roster.leader_committed),
     };
-    let mut commits: Vec<_> = rosters.iter().map(commits_of).collect();
-    if commits.is_empty() {
+    let mut commit_indexes: Vec<_> = rosters.iter().map(commits_of).collect();
+    if commit_indexes.is_empty() {
         // A protocol without rosters reports only its own commit index.
-        commits.extend(log.map(|log| (log.commit, Some(log.commit))));
+        commit_indexes.extend(log.map(|log| (log.commit, Some(log.commit))));
     }
-    let mut catch_up = lock(&counters.waits.catch_up);
+    let mut lag_tracker = lock(&counters.waits.catch_up);
     if !has_leader {
-        catch_up.reset();
+        lag_tracker.reset();
     }
-    catch_up.update(&commits, log.is_some());
-    drop(catch_up);
+    lag_tracker.update(&commit_indexes, log.is_some());
+    drop(lag_tracker);
     counters.lag();
 }
 
@@ -188,8 +188,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
 
     /// How long the oldest forced write has waited.
     fn pending_write_age(&self, now: Time) -> Duration {
-        let oldest = self.record_writer.in_flight.front();
-        oldest.map_or(Duration::ZERO, |(_, submitted_at)| now.since(*submitted_at))
+        let oldest_write = self.record_writer.in_flight.front();
+        oldest_write.map_or(Duration::ZERO, |(_, submitted_at)| now.since(*submitted_at))
     }
 
     pub(super) fn publish_status(&self, now: Time) {
@@ -232,11 +232,12 @@ mod tests {
 
     #[test]
     fn the_election_reason_names_the_previous_leader_and_its_state() {
-        let [local_node, other] = [1, 2].map(NodeId);
-        let reason = |before, is_lost| election_reason(local_node, before, |_| is_lost);
+        let [local_node, other_node] = [1, 2].map(NodeId);
+        let reason =
+            |previous_leader, is_lost| election_reason(local_node, previous_leader, |_| is_lost);
         assert_eq!(reason(None, false), "it knew of no leader before");
         assert!(reason(Some(local_node), true).starts_with("it led before"));
-        assert!(reason(Some(other), true).ends_with("node 2, which led before, is lost"));
-        assert!(reason(Some(other), false).starts_with("node 2 led before"));
+        assert!(reason(Some(other_node), true).ends_with("node 2, which led before, is lost"));
+        assert!(reason(Some(other_node), false).starts_with("node 2 led before"));
     }
 }

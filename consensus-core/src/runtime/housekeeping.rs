@@ -150,19 +150,19 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// Returns the records and events that the protocol has produced, and those that are durable or
     /// handled by the service.
     fn output_positions(&self) -> (Position, Position) {
-        let unhandled_events = match &self.application {
+        let unhandled_event_count = match &self.application {
             // This service handles events synchronously.
             ServicePlacement::Inline(_) => 0,
             ServicePlacement::OwnTask(channel, _) => channel.pending_events.load(SeqCst) as u64,
         };
-        let pending_events = self.outbound.events.len() + self.effects.events.len();
+        let pending_event_count = self.outbound.events.len() + self.effects.events.len();
         let produced_position = Position {
             record: self.effects.last(),
-            events: self.events_delivered + pending_events as u64,
+            events: self.events_delivered + pending_event_count as u64,
         };
         let completed_position = Position {
             record: self.gate.durable(),
-            events: self.events_delivered - unhandled_events,
+            events: self.events_delivered - unhandled_event_count,
         };
         (produced_position, completed_position)
     }
@@ -191,7 +191,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let is_worthwhile = disk.is_shared()
             || disk
                 .length()
-                .is_none_or(|length| length > reports.snapshot_bytes());
+                .is_none_or(|log_bytes| log_bytes > reports.snapshot_bytes());
         let is_due = is_worthwhile
             && (covers_all_records
                 || self
@@ -204,7 +204,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             !self.housekeeping.space.is_active
                 && disk
                     .free()
-                    .is_some_and(|free| free < needed_bytes + needed_bytes / 4)
+                    .is_some_and(|free_bytes| free_bytes < needed_bytes + needed_bytes / 4)
         };
         if (is_due || lacks_space()) && self.housekeeping.try_request_snapshot(now) {
             reports.request_compaction();

@@ -94,9 +94,9 @@ impl<M> Inbox<M> {
     where
         M: Wire,
     {
-        let size = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let accounted_bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let class = message.class();
-        let mut received_message = Some((from, size, message));
+        let mut received_message = Some((from, accounted_bytes, message));
         loop {
             // Create this before checking the lane, so that a notification in between is not lost.
             let space_freed = self.0.space_freed.notified();
@@ -126,7 +126,7 @@ impl<M> Inbox<M> {
     where
         M: Wire,
     {
-        let size = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let accounted_bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let class = message.class();
         let mut lanes = lock(&self.0.lanes);
         if lanes.stopped {
@@ -136,7 +136,7 @@ impl<M> Inbox<M> {
             lanes.dropped_messages += 1;
             return false;
         }
-        lanes.push(class, (from, size, message));
+        lanes.push(class, (from, accounted_bytes, message));
         drop(lanes);
         self.0.wakeups.notify();
         true

@@ -9,19 +9,19 @@ use crate::{Lsn, contract::replicated_log::LogView};
 
 /// Otherwise the gate would release messages that depend on records which were never written.
 #[inline]
-pub(super) fn check_durable(durable: Lsn, last_written: Lsn) {
+pub(super) fn check_durable(durable_lsn: Lsn, last_written_lsn: Lsn) {
     assert!(
-        durable <= last_written,
-        "the disk reports record {durable} as durable, but the last record written is {last_written}"
+        durable_lsn <= last_written_lsn,
+        "the disk reports record {durable_lsn} as durable, but the last record written is {last_written_lsn}"
     );
 }
 
 /// Otherwise the log would delete records before their replacements survive a crash.
 #[inline]
-pub(super) fn check_release(before: Lsn, durable: Lsn) {
+pub(super) fn check_release(release_before: Lsn, durable_lsn: Lsn) {
     assert!(
-        before <= durable.next(),
-        "the protocol releases the records before {before}, but only {durable} is durable"
+        release_before <= durable_lsn.next(),
+        "the protocol releases the records before {release_before}, but only {durable_lsn} is durable"
     );
 }
 

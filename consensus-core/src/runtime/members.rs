@@ -177,8 +177,8 @@ pub trait Management: Sync {
                 Ok(_) | Err(ManageError::Impossible) => {}
                 Err(error) => return Err(error),
             }
-            let remaining = time_limit.saturating_sub(started_at.elapsed());
-            self.add_learner(member, remaining).await
+            let time_left = time_limit.saturating_sub(started_at.elapsed());
+            self.add_learner(member, time_left).await
         }
     }
 
@@ -195,7 +195,7 @@ pub trait Management: Sync {
         async move {
             // Avoid computing a deadline, because `Duration::MAX` would overflow an `Instant`.
             let requested_at = Instant::now();
-            let remaining = move || time_limit.saturating_sub(requested_at.elapsed());
+            let time_left = move || time_limit.saturating_sub(requested_at.elapsed());
             // Do not retry without a named target: a pending election may still move leadership,
             // and a retry could move it back.
             let mut retries_left = if to.is_some() {
@@ -205,13 +205,13 @@ pub trait Management: Sync {
             };
             loop {
                 let started_at = Instant::now();
-                let reply = self.manage(Manage::Transfer(to), remaining());
+                let reply = self.manage(Manage::Transfer(to), time_left());
                 let result = ManageError::decode(reply.await);
                 // A leader accepts no commands during a transfer, so let it serve for as long
                 // before the next attempt. Skip an attempt that would not finish in time.
                 let elapsed = started_at.elapsed().max(RETRY_DELAY);
                 let has_failed = result == Err(ManageError::TransferFailed);
-                if !has_failed || retries_left == 0 || 3 * elapsed > remaining() {
+                if !has_failed || retries_left == 0 || 3 * elapsed > time_left() {
                     return result;
                 }
                 retries_left -= 1;
@@ -234,14 +234,14 @@ pub async fn until_known<F: Future<Output = Result<Index, ManageError>>>(
     mut attempt: impl FnMut(Duration) -> F,
 ) -> Result<Index, ManageError> {
     let started_at = Instant::now();
-    let remaining = move || time_limit.saturating_sub(started_at.elapsed());
+    let time_left = move || time_limit.saturating_sub(started_at.elapsed());
     match attempt(time_limit).await {
         Err(ManageError::Unknown) => {}
         result => return result,
     }
-    while RETRY_DELAY < remaining() {
+    while RETRY_DELAY < time_left() {
         sleep(RETRY_DELAY).await;
-        match attempt(remaining()).await {
+        match attempt(time_left()).await {
             result @ (Ok(_) | Err(ManageError::Impossible)) => return result,
             // No other response reveals the outcome of the first attempt.
             Err(error @ ManageError::Refused(_)) if !error.is_transient() => break,
@@ -258,12 +258,12 @@ async fn change_with_retries<G: Management + ?Sized>(
     time_limit: Duration,
 ) -> Result<Index, ManageError> {
     let started_at = Instant::now();
-    let remaining = move || time_limit.saturating_sub(started_at.elapsed());
+    let time_left = move || time_limit.saturating_sub(started_at.elapsed());
     let mut last_rejection = None;
     loop {
-        let reply = group.change_members(vec![change.clone()], remaining());
+        let reply = group.change_members(vec![change.clone()], time_left());
         match reply.await {
-            Err(error) if error.is_transient() && RETRY_DELAY < remaining() => {
+            Err(error) if error.is_transient() && RETRY_DELAY < time_left() => {
                 last_rejection = Some(error);
                 sleep(RETRY_DELAY).await;
             }
@@ -301,20 +301,23 @@ mod tests {
             let attempt = |_| core::future::ready(results.next().unwrap_or(Err(NotLeader(None))));
             until_known(Duration::from_secs(1), attempt).await
         };
-        let (lost, applied) = (Err(Unknown), Ok(Index(7)));
+        let (lost_response, success) = (Err(Unknown), Ok(Index(7)));
         assert_eq!(
-            final_result(&[lost, lost, Err(NotLeader(None)), applied]).await,
-            applied
+            final_result(&[lost_response, lost_response, Err(NotLeader(None)), success]).await,
+            success
         );
         assert_eq!(
-            final_result(&[lost, Err(Impossible)]).await,
+            final_result(&[lost_response, Err(Impossible)]).await,
             Err(Impossible)
         );
-        assert_eq!(final_result(&[lost]).await, lost);
-        let denied = Err(ManageError::Refused(Refusal::Unmanaged));
-        assert_eq!(final_result(&[lost, denied, applied]).await, lost);
+        assert_eq!(final_result(&[lost_response]).await, lost_response);
+        let rejection = Err(ManageError::Refused(Refusal::Unmanaged));
+        assert_eq!(
+            final_result(&[lost_response, rejection, success]).await,
+            lost_response
+        );
         let no_leader = Err(NotLeader(None));
-        assert_eq!(final_result(&[no_leader, applied]).await, no_leader);
+        assert_eq!(final_result(&[no_leader, success]).await, no_leader);
     }
 
     /// A group in which a transfer succeeds only after this many failures.
@@ -330,9 +333,9 @@ mod tests {
             let Manage::Transfer(to) = request else {
                 return Answer::Refused(Refusal::Impossible);
             };
-            let mut leader = Vec::new();
-            to.unwrap_or(NodeId(9)).put(&mut leader);
-            Answer::Done(leader.into())
+            let mut encoded_leader = Vec::new();
+            to.unwrap_or(NodeId(9)).put(&mut encoded_leader);
+            Answer::Done(encoded_leader.into())
         }
     }
 
@@ -343,13 +346,13 @@ mod tests {
             let group = FlakyGroup(Mutex::new(failure_count));
             group.transfer_leadership(to, time_limit).await
         };
-        let failed = Err(ManageError::TransferFailed);
+        let transfer_failure = Err(ManageError::TransferFailed);
         assert_eq!(transfer(3, Some(NodeId(2))).await, Ok(NodeId(2)));
         assert_eq!(
             transfer(TRANSFER_ATTEMPTS_MAX, Some(NodeId(2))).await,
-            failed
+            transfer_failure
         );
-        assert_eq!(transfer(1, None).await, failed);
+        assert_eq!(transfer(1, None).await, transfer_failure);
     }
 
     #[tokio::test(start_paused = true)]

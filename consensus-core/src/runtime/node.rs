@@ -197,11 +197,11 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         );
     }
     let entry_reader = EntryReader::new(&*parts.disk);
-    let recovered = GroupRecords::from(parts.recovered);
-    let records = context.records.unwrap_or(&recovered);
+    let recovered_records = GroupRecords::from(parts.recovered);
+    let records = context.records.unwrap_or(&recovered_records);
     let (mut protocol, last_lsn) =
         recover::<A>(config, parts.boot, records, entry_reader.bytes_max())?;
-    let (durable, log_memory) = (
+    let (durable_lsn, log_memory) = (
         parts.durable.max(last_lsn.unwrap_or_default()),
         entry_reader.memory_limit.clone(),
     );
@@ -292,8 +292,8 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         rosters_tx,
         rosters_version: protocol.rosters_version(),
         protocol,
-        effects: Effects::new(durable),
-        gate: Gate::new(durable),
+        effects: Effects::new(durable_lsn),
+        gate: Gate::new(durable_lsn),
         timers: TimerQueue::default(),
         timer_rng: TimerRng::new(options.seed),
         timeout_scaler,
@@ -462,8 +462,8 @@ impl<A: Algorithm> Running<A> {
 
     /// Changes [`Options::calls_open`], the maximum number of calls open at the service. Calls that
     /// are already open continue.
-    pub fn set_calls_open(&self, calls: usize) {
-        self.handle.calls().set_open_limit(calls);
+    pub fn set_calls_open(&self, open_calls_max: usize) {
+        self.handle.calls().set_open_limit(open_calls_max);
     }
 
     /// Sets how long calls wait for other clients' calls, so that they share messages and syncs.

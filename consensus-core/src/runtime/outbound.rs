@@ -133,9 +133,9 @@ pub(super) struct RecordWriter {
 }
 
 impl RecordWriter {
-    /// An empty batch that starts with record `first`.
-    pub(super) fn begin_append(&mut self, first: Lsn) -> Append {
-        let mut append = Append::in_buffer(self.reports.group(), first, self.disk.buffer());
+    /// An empty batch that starts with record `first_lsn`.
+    pub(super) fn begin_append(&mut self, first_lsn: Lsn) -> Append {
+        let mut append = Append::in_buffer(self.reports.group(), first_lsn, self.disk.buffer());
         append.bytes.reserve(RESERVED_BYTES);
         append
     }
@@ -203,10 +203,10 @@ mod tests {
         }
         outbound.flush(Time::ZERO);
         let vote = || Message::Vote { round: 9 };
-        let expected = vec![vote(), vote(), Message::Announce { round: 4 }];
+        let expected_packet = vec![vote(), vote(), Message::Announce { round: 4 }];
         assert_eq!(
             (outbound.transport.1, outbound.sent_count),
-            (vec![expected], 3)
+            (vec![expected_packet], 3)
         );
     }
 

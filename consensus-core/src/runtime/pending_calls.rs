@@ -172,30 +172,40 @@ mod tests {
 
     #[test]
     fn a_stale_call_id_never_matches_the_next_call_in_its_slot() {
-        let mut pending = PendingCalls::default();
-        let old = pending.register(None);
-        assert!(pending.poll(old, Waker::noop()).is_none());
-        assert!(pending.complete(old, Answer::Unknown).is_some());
-        assert_eq!(pending.poll(old, Waker::noop()), Some(Answer::Unknown));
-        let new = pending.register(None);
-        assert_eq!(slot_index(old), slot_index(new));
-        assert!(pending.complete(old, Answer::Unknown).is_none());
-        assert!(!pending.abandon(old) && !pending.release(old));
-        assert_eq!(pending.waiting_calls(), [new]);
+        let mut pending_calls = PendingCalls::default();
+        let old_call = pending_calls.register(None);
+        assert!(pending_calls.poll(old_call, Waker::noop()).is_none());
+        assert!(pending_calls.complete(old_call, Answer::Unknown).is_some());
+        assert_eq!(
+            pending_calls.poll(old_call, Waker::noop()),
+            Some(Answer::Unknown)
+        );
+        let new_call = pending_calls.register(None);
+        assert_eq!(slot_index(old_call), slot_index(new_call));
+        assert!(pending_calls.complete(old_call, Answer::Unknown).is_none());
+        assert!(!pending_calls.abandon(old_call) && !pending_calls.release(old_call));
+        assert_eq!(pending_calls.waiting_calls(), [new_call]);
     }
 
     #[test]
     fn an_abandoned_call_ends_once() {
-        let mut pending = PendingCalls::default();
-        let [abandoned, answered] = [(); 2].map(|()| pending.register(None));
-        assert!(pending.abandon(abandoned) && pending.abandon(answered));
-        assert!(pending.waiting_calls().is_empty());
-        assert!(pending.release(abandoned) && !pending.release(abandoned));
-        assert!(pending.complete(answered, Answer::Unknown).is_some());
-        assert!(!pending.release(answered));
-        let late_call = pending.register(None);
-        assert!(pending.complete(late_call, Answer::Unknown).is_some());
-        assert!(!pending.abandon(late_call), "the service has done with it");
-        assert_eq!(pending.free_slots.len(), pending.entries.len());
+        let mut pending_calls = PendingCalls::default();
+        let [abandoned_call, answered_call] = [(); 2].map(|()| pending_calls.register(None));
+        assert!(pending_calls.abandon(abandoned_call) && pending_calls.abandon(answered_call));
+        assert!(pending_calls.waiting_calls().is_empty());
+        assert!(pending_calls.release(abandoned_call) && !pending_calls.release(abandoned_call));
+        assert!(
+            pending_calls
+                .complete(answered_call, Answer::Unknown)
+                .is_some()
+        );
+        assert!(!pending_calls.release(answered_call));
+        let late_call = pending_calls.register(None);
+        assert!(pending_calls.complete(late_call, Answer::Unknown).is_some());
+        assert!(
+            !pending_calls.abandon(late_call),
+            "the service has done with it"
+        );
+        assert_eq!(pending_calls.free_slots.len(), pending_calls.entries.len());
     }
 }

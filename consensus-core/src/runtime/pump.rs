@@ -331,7 +331,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     }
 
     /// Takes the pending input and handles it as one batch.
-    async fn run_turn(&mut self, deadline: &mut Option<Time>) -> Result<TurnOutcome, NodeError> {
+    async fn run_turn(
+        &mut self,
+        shutdown_deadline: &mut Option<Time>,
+    ) -> Result<TurnOutcome, NodeError> {
         if let Some(failure) = self.record_writer.reports.failure() {
             return Err(failure.into());
         }
@@ -362,7 +365,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         // Read the clock only after the last input has been dequeued. With an earlier reading, a
         // lease could be considered valid although it expired before the input arrived.
         let now = self.clock.now();
-        if self.is_drained(now, deadline) {
+        if self.is_drained(now, shutdown_deadline) {
             return Ok(TurnOutcome::Done);
         }
         let is_due = |deadline: Option<Time>| deadline.is_some_and(|deadline| deadline <= now);
@@ -417,17 +420,17 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// Which lanes may be read. This backpressure bounds the backlogs of the disk and the
     /// application.
     fn readable_lanes(&self) -> ReadableLanes {
-        let backlog = self.record_writer.disk.backlog();
-        if backlog > self.options.disk_backlog.saturating_mul(2) {
+        let disk_backlog_bytes = self.record_writer.disk.backlog();
+        if disk_backlog_bytes > self.options.disk_backlog.saturating_mul(2) {
             return ReadableLanes::Nothing;
         }
-        let is_behind = match &self.application {
+        let is_service_behind = match &self.application {
             ServicePlacement::Inline(_) => false,
             ServicePlacement::OwnTask(channel, _) => channel.is_behind(self.options.events_waiting),
         };
         // Keep reading control messages, so that backpressure does not cause an election.
-        if backlog > self.options.disk_backlog
-            || is_behind
+        if disk_backlog_bytes > self.options.disk_backlog
+            || is_service_behind
             || self.housekeeping.space.pauses_log_messages
         {
             return ReadableLanes::ControlOnly;
@@ -441,7 +444,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if !self.stopping.load(SeqCst) {
             return false;
         }
-        let until = *shutdown_deadline.get_or_insert_with(|| {
+        let deadline = *shutdown_deadline.get_or_insert_with(|| {
             self.calls.stop();
             // Pending calls may need two more round trips.
             now + self.options.drain + 2 * self.timeout_scaler.round_trip()
@@ -449,13 +452,13 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if self.is_resigning {
             let is_other = |leader| leader != self.outbound.node;
             // `housekeeping.leader` is the leader that was last published.
-            return now >= until || self.housekeeping.leader.is_some_and(is_other);
+            return now >= deadline || self.housekeeping.leader.is_some_and(is_other);
         }
         let open_calls = match &self.application {
             ServicePlacement::Inline(runner) => runner.open_calls(),
             ServicePlacement::OwnTask(channel, _) => channel.open_calls.load(SeqCst),
         };
-        let is_drained = now >= until || (open_calls == 0 && self.requests.is_empty());
+        let is_drained = now >= deadline || (open_calls == 0 && self.requests.is_empty());
         if is_drained && self.should_resign.swap(false, SeqCst) && self.protocol.resign() {
             self.is_resigning = true;
             *shutdown_deadline = Some(now + hand_over_within(self.timeout_scaler.round_trip()));
@@ -476,7 +479,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 .handle(now, Input::Unreachable(node), &mut self.effects);
         }
         self.handle_messages(now, readable_lanes);
-        let earlier_requests = self.requests.len();
+        let earlier_request_count = self.requests.len();
         if let ServicePlacement::Inline(runner) = &mut self.application {
             self.batch_input_count += runner.fetched_calls();
             runner.handle_calls(now);
@@ -484,13 +487,13 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             self.requests.append(runner.requests());
         }
         if !self.holds_requests() {
-            self.batch_input_count += earlier_requests;
+            self.batch_input_count += earlier_request_count;
             for request in self.requests.drain(..) {
-                let received = super::space::received_snapshot::<A>(&request);
+                let received_snapshot = super::space::received_snapshot::<A>(&request);
                 self.protocol
                     .handle(now, Input::Request(request), &mut self.effects);
                 // Raft ignores the snapshot of a deposed leader, and a Multi-Paxos leader ignores all.
-                if let Some((id, index)) = received
+                if let Some((id, index)) = received_snapshot
                     && self.protocol.snapshot() != Some(id)
                     && self.protocol.view().is_some_and(|log| log.commit < index)
                     && let Some(snapshot_store) = &self.snapshot_store
@@ -524,12 +527,12 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let mut deferred_reports = self.record_writer.reports.deferred_reports();
         let in_flight = &mut self.record_writer.in_flight;
         let mut last_sync = None;
-        while let Some((last, submitted_at)) =
-            in_flight.pop_front_if(|(last, _)| *last <= durable_lsn)
+        while let Some((last_lsn, submitted_at)) =
+            in_flight.pop_front_if(|(last_lsn, _)| *last_lsn <= durable_lsn)
         {
             let report = deferred_reports
                 .iter()
-                .find(|(reported_lsn, _)| *reported_lsn >= last);
+                .find(|(reported_lsn, _)| *reported_lsn >= last_lsn);
             let synced_at = report.map_or(now, |(_, reported_at)| {
                 self.clock.time_of(*reported_at).min(now)
             });
@@ -549,7 +552,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     }
 
     fn handle_messages(&mut self, now: Time, readable_lanes: ReadableLanes) {
-        let (local_node, mut budget) = (self.outbound.node, self.options.batch);
+        let (local_node, mut message_budget) = (self.outbound.node, self.options.batch);
         for message in mem::take(&mut self.outbound.loopback) {
             let input = Input::Receive {
                 from: local_node,
@@ -557,27 +560,27 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             };
             self.protocol.handle(now, input, &mut self.effects);
         }
-        let sizes = self.input.log.iter().map(|(_, bytes, _)| u64::from(*bytes));
+        let message_sizes = self.input.log.iter().map(|(_, bytes, _)| u64::from(*bytes));
         let log_messages_max = match readable_lanes {
-            ReadableLanes::Everything => self.housekeeping.space.messages_max(sizes),
+            ReadableLanes::Everything => self.housekeeping.space.messages_max(message_sizes),
             _ => 0,
         };
         self.batch_input_count = 0;
         // Control messages use the batch's budget first, so that log traffic cannot starve them.
-        for (lane, max) in [
+        for (lane, lane_messages_max) in [
             (&mut self.input.control, usize::MAX),
             (&mut self.input.log, log_messages_max),
         ] {
-            let count = lane.len().min(budget).min(max);
-            budget -= count;
-            for (from, _, message) in lane.drain(..count) {
+            let message_count = lane.len().min(message_budget).min(lane_messages_max);
+            message_budget -= message_count;
+            for (from, _, message) in lane.drain(..message_count) {
                 // A message that can wait was piggybacked on another and does not indicate load.
                 self.batch_input_count += usize::from(!message.can_wait());
                 self.protocol
                     .handle(now, Input::Receive { from, message }, &mut self.effects);
             }
         }
-        let count = self.options.batch - budget;
-        self.counters.messages_received.add(count as u64);
+        let message_count = self.options.batch - message_budget;
+        self.counters.messages_received.add(message_count as u64);
     }
 }

@@ -62,7 +62,7 @@ fn decode<A: Algorithm>(record: Recovered) -> Result<A::Record, NodeError> {
     A::Record::decode(record.bytes).map_err(|source| NodeError::Record { lsn, source })
 }
 
-/// Rebuilds a protocol from `records`, decoding one at a time. Its log keeps at most `log_memory`
+/// Rebuilds a protocol from `records`, decoding one at a time. Its log keeps at most `log_memory_bytes`
 /// bytes in memory. Also returns the LSN of the last record, if there is one.
 ///
 /// # Errors
@@ -72,7 +72,7 @@ pub fn recover<A: Algorithm>(
     config: A::Config,
     boot: Boot,
     records: &GroupRecords,
-    log_memory: usize,
+    log_memory_bytes: usize,
 ) -> Result<(A, Option<Lsn>), NodeError> {
     let (mut last_lsn, mut error) = (None::<Lsn>, None);
     let mut decode_next = |record: Result<Recovered, DiskFailure>| {
@@ -92,19 +92,20 @@ pub fn recover<A: Algorithm>(
         let decoded_records =
             decoded_records.map_while(|result| result.map_err(|cause| error = Some(cause)).ok());
         let mut decoded_records = decoded_records.fuse();
-        let protocol = A::recover_within(config, boot, decoded_records.by_ref(), log_memory);
+        let recover_result =
+            A::recover_within(config, boot, decoded_records.by_ref(), log_memory_bytes);
         // A protocol may ignore its records, but the next LSN must follow the last of them.
-        if protocol.is_ok() {
+        if recover_result.is_ok() {
             decoded_records.for_each(drop);
         }
-        protocol
+        recover_result
     };
-    let protocol = match records.is_on_disk() {
+    let recover_result = match records.is_on_disk() {
         true => set_aside(replay),
         false => replay(),
     };
     // After an error the protocol has seen only a prefix, so its own result means nothing.
-    error.map_or_else(|| Ok((protocol?, last_lsn)), Err)
+    error.map_or_else(|| Ok((recover_result?, last_lsn)), Err)
 }
 
 impl<A: Algorithm, T> Pump<A, T> {
@@ -153,10 +154,10 @@ impl<A: Algorithm, T> Pump<A, T> {
         {
             eviction
                 .load(&read)
-                .map_err(|missing| DiskFailure::Broken {
+                .map_err(|load_error| DiskFailure::Broken {
                     operation: "read",
                     file: format!("the log of group {group}"),
-                    reason: missing.to_string(),
+                    reason: load_error.to_string(),
                 })?;
         }
         Ok(true)

@@ -237,7 +237,7 @@ mod tests {
         let mut requests = Vec::new();
         if readiness
             .next_wake(index_requests)
-            .is_some_and(|due| due <= now)
+            .is_some_and(|due_at| due_at <= now)
         {
             readiness.wake(now, index_requests, &mut requests);
         }
@@ -251,7 +251,7 @@ mod tests {
     ) -> Token {
         match issued_requests(readiness, index_requests, now)[..] {
             [Request::Read { token }] => token,
-            ref others => panic!("{others:?}"),
+            ref other_requests => panic!("{other_requests:?}"),
         }
     }
 
@@ -334,26 +334,27 @@ mod tests {
         assert_eq!(issued_requests(&mut readiness, &index_requests, at(2)), []);
         let requests =
             issued_requests(&mut readiness, &index_requests, at(1) + EMPTY_COMMAND_DELAY);
-        let expected = Request::Propose {
+        let expected_request = Request::Propose {
             token: None,
             commands: Commands::one(&[]),
         };
-        assert_eq!(requests, vec![expected]);
+        assert_eq!(requests, vec![expected_request]);
         assert_eq!(readiness.next_wake(&index_requests), None);
     }
 
     #[test]
     fn requests_fail_when_the_node_has_stopped() {
         let index_requests = CommitIndexRequests::default();
-        let [mut before, mut after] = [false, true].map(|is_closed| {
-            if is_closed {
-                index_requests.close();
-            }
-            let (request, response) = oneshot::channel();
-            index_requests.enqueue([request]);
-            response
-        });
-        for response in [&mut before, &mut after] {
+        let [mut response_before_close, mut response_after_close] =
+            [false, true].map(|is_closed| {
+                if is_closed {
+                    index_requests.close();
+                }
+                let (request, response) = oneshot::channel();
+                index_requests.enqueue([request]);
+                response
+            });
+        for response in [&mut response_before_close, &mut response_after_close] {
             assert_eq!(response.try_recv(), Err(TryRecvError::Closed));
         }
     }

@@ -293,13 +293,13 @@ where
                 }
             }
             Event::Committed(run) => {
-                let (applied, epoch) = (run.last(), run.epoch());
+                let (applied_index, epoch) = (run.last(), run.epoch());
                 if self.progress.applied == Index::ZERO {
                     self.service
                         .set_sessions_max(self.sessions_max.load(SeqCst));
                 }
                 self.service.event(now, Event::Committed(run), out);
-                (self.progress.applied, self.progress.epoch) = (applied, epoch);
+                (self.progress.applied, self.progress.epoch) = (applied_index, epoch);
                 self.publish_progress();
             }
             Event::ReadReady { token, index } if self.readiness.on_read_ready(token, index) => {}
@@ -325,10 +325,10 @@ where
             _ => None,
         };
         Service::<P>::snapshot(&mut self.service, now, report, out);
-        if let Some((applied, epoch)) = restored_position
+        if let Some((applied_index, epoch)) = restored_position
             && Service::<P>::failure(&self.service).is_none()
         {
-            (self.progress.applied, self.progress.epoch) = (applied, epoch);
+            (self.progress.applied, self.progress.epoch) = (applied_index, epoch);
             self.sessions_max.store(self.service.sessions_max(), SeqCst);
             self.publish_progress();
         }

@@ -52,11 +52,11 @@ impl SharedReports {
     fn register(&self, group: GroupId) -> Reports {
         let reports = Reports::with_budget(group, Arc::clone(&self.0.budget));
         // Hold the lock, so that the new group misses no concurrent report.
-        let state = lock(&self.0.state);
-        if let Some(failure) = &state.failure {
+        let health = lock(&self.0.state);
+        if let Some(failure) = &health.failure {
             reports.fail(failure.clone());
         }
-        reports.set_full(state.is_full);
+        reports.set_full(health.is_full);
         let mut groups = self
             .0
             .reports
@@ -110,20 +110,20 @@ impl Completion for SharedCompletion {
     }
 
     fn failed(&self, failure: DiskFailure) {
-        let mut state = lock(&self.0.state);
-        state.failure.get_or_insert_with(|| failure.clone());
+        let mut health = lock(&self.0.state);
+        health.failure.get_or_insert_with(|| failure.clone());
         self.0
             .for_each_group(|reports| reports.fail(failure.clone()));
     }
 
-    fn full(&self, full: bool) {
-        let mut state = lock(&self.0.state);
-        let was_full = core::mem::replace(&mut state.is_full, full);
+    fn full(&self, is_full: bool) {
+        let mut health = lock(&self.0.state);
+        let was_full = core::mem::replace(&mut health.is_full, is_full);
         self.0.for_each_group(|reports| {
-            reports.set_full(full);
+            reports.set_full(is_full);
         });
-        drop(state);
-        Reports::log_disk_full_change(was_full, full);
+        drop(health);
+        Reports::log_disk_full_change(was_full, is_full);
     }
 
     fn undeleted(&self, file: &str, reason: &str) {
@@ -307,12 +307,12 @@ struct Backlog {
 }
 
 impl Backlog {
-    /// Removes the batches up to `durable`, and returns their size in bytes.
-    fn remove_durable(&mut self, durable: Lsn) -> usize {
+    /// Removes the batches up to `durable_lsn`, and returns their size in bytes.
+    fn remove_durable(&mut self, durable_lsn: Lsn) -> usize {
         let mut written_bytes = 0;
         while let Some((_, bytes)) = self
             .batches
-            .pop_front_if(|(last_lsn, _)| *last_lsn <= durable)
+            .pop_front_if(|(last_lsn, _)| *last_lsn <= durable_lsn)
         {
             written_bytes += bytes;
         }

@@ -42,10 +42,11 @@ const CHECKPOINT_SLACK_DIVISOR: u64 = 3;
 /// The ID and the index of the snapshot whose arrival `request` reports, if any.
 #[inline]
 pub(super) fn received_snapshot<A: Algorithm>(request: &A::Request) -> Option<(SnapshotId, Index)> {
-    let ContractTypes::Log(cast, _) = <A::Service as Service<A>>::contract_types()? else {
+    let ContractTypes::Log(as_log_request, _) = <A::Service as Service<A>>::contract_types()?
+    else {
         return None;
     };
-    match cast(request) {
+    match as_log_request(request) {
         Request::SnapshotReceived { manifest, .. } => Some((manifest.id, manifest.index)),
         _ => None,
     }
@@ -77,19 +78,19 @@ pub(super) struct SpaceGuard {
 }
 
 impl SpaceGuard {
-    /// How many of the log messages with these `sizes` one batch may handle. A follower that
+    /// How many of the log messages with these `message_sizes` one batch may handle. A follower that
     /// resumes has a whole window of entries waiting, which may exceed its headroom.
     #[inline]
-    pub(super) fn messages_max(&self, sizes: impl Iterator<Item = u64>) -> usize {
+    pub(super) fn messages_max(&self, message_sizes: impl Iterator<Item = u64>) -> usize {
         let Some(interval_bytes) = self.check_interval_bytes else {
             return usize::MAX;
         };
-        let mut total = 0;
-        let fits = |size: &u64| {
-            total += size;
-            total - size < interval_bytes
+        let mut total_bytes = 0;
+        let fits = |message_bytes: &u64| {
+            total_bytes += message_bytes;
+            total_bytes - message_bytes < interval_bytes
         };
-        sizes.take_while(fits).count()
+        message_sizes.take_while(fits).count()
     }
 
     /// Notices a snapshot that the service has taken by itself, or received.
@@ -101,11 +102,11 @@ impl SpaceGuard {
         }
     }
 
-    /// Whether a snapshot of up to `bytes` fits, and frees more than the remaining headroom.
+    /// Whether a snapshot of up to `snapshot_bytes` fits, and frees more than the remaining headroom.
     /// `log_range` returns the log's base and its commit index.
     fn is_snapshot_due(
         &self,
-        bytes: u64,
+        snapshot_bytes: u64,
         log_usage: LogUsage,
         balance: Balance,
         is_retry: bool,
@@ -114,10 +115,10 @@ impl SpaceGuard {
         let pinned_bytes = log_usage.allocated
             - self
                 .usage_at_compaction
-                .map_or(0, |previous| previous.allocated)
+                .map_or(0, |previous_usage| previous_usage.allocated)
                 .max(log_usage.deleted);
         let is_worthwhile = pinned_bytes > balance.headroom.max(0) as u64
-            && balance.free_bytes >= bytes + log_usage.segment_bytes;
+            && balance.free_bytes >= snapshot_bytes + log_usage.segment_bytes;
         // A retry does not trust the estimate: the state may have shrunk. But without a newer commit,
         // the snapshot would only duplicate a received one, and take the room of the next.
         (is_retry || is_worthwhile) && log_range().is_none_or(|(base, commit)| commit > base)
@@ -136,11 +137,11 @@ impl SpaceGuard {
         // pin it, so a second checkpoint must leave room for theirs. A checkpoint that does not fit
         // would block the log for good.
         let idle_bytes = IDLE_SEGMENTS * log_usage.segment_bytes;
-        let has_shrunk = self.usage_at_compaction.is_none_or(|previous| {
+        let has_shrunk = self.usage_at_compaction.is_none_or(|previous_usage| {
             log_usage.deleted
-                > previous
+                > previous_usage
                     .deleted
-                    .max(previous.allocated.saturating_sub(idle_bytes))
+                    .max(previous_usage.allocated.saturating_sub(idle_bytes))
         });
         let needed_bytes = if has_shrunk {
             state_bytes
@@ -150,13 +151,13 @@ impl SpaceGuard {
         };
         // Requested checkpoints take their room only once they are encoded and replicated. A retry
         // follows a time without progress, so they are complete or lost by then.
-        let pending_bytes = self
-            .usage_at_compaction
-            .filter(|_| !is_retry)
-            .map_or(0, |previous| {
-                (previous.allocated + self.requested_checkpoint_bytes)
-                    .saturating_sub(log_usage.allocated)
-            });
+        let pending_bytes =
+            self.usage_at_compaction
+                .filter(|_| !is_retry)
+                .map_or(0, |previous_usage| {
+                    (previous_usage.allocated + self.requested_checkpoint_bytes)
+                        .saturating_sub(log_usage.allocated)
+                });
         if state_bytes == 0
             || balance.free_bytes < pending_bytes + needed_bytes + log_usage.segment_bytes
         {
@@ -172,10 +173,10 @@ impl SpaceGuard {
         // A checkpoint that a crash or an election interrupts stays in the log. So begin while a
         // second attempt fits too, unless that would mean very frequent checkpoints.
         let headroom = balance.headroom.max(0) as u64;
-        let threshold = headroom
+        let threshold_bytes = headroom
             .saturating_sub(live_bytes)
             .max(headroom.min(live_bytes / 4));
-        reclaimable_bytes > threshold.max(log_usage.segment_bytes)
+        reclaimable_bytes > threshold_bytes.max(log_usage.segment_bytes)
     }
 }
 
@@ -271,8 +272,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if (is_retry || is_newly_filled)
             && let Some(snapshot_store) = &self.snapshot_store
         {
-            let committed = self.protocol.view().map_or(Index::ZERO, |log| log.commit);
-            snapshot_store.free_space(self.protocol.snapshot(), committed);
+            let commit_index = self.protocol.view().map_or(Index::ZERO, |log| log.commit);
+            snapshot_store.free_space(self.protocol.snapshot(), commit_index);
         }
         let is_due = match compaction {
             None
@@ -313,9 +314,9 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if is_retry && compaction.is_some() {
             // Give up the entries that are retained for lagging followers, and the newest segments,
             // which the log would not ask for.
-            let before = self.effects.last().next();
+            let reclaim_before = self.effects.last().next();
             self.protocol
-                .handle(now, Input::Reclaim(before), &mut self.effects);
+                .handle(now, Input::Reclaim(reclaim_before), &mut self.effects);
         }
     }
 }
@@ -326,9 +327,9 @@ mod tests {
 
     #[test]
     fn a_checkpoint_leaves_the_room_of_the_pending_ones() {
-        let usage = |allocated| LogUsage {
+        let usage = |allocated_bytes| LogUsage {
             segment_bytes: 10,
-            allocated,
+            allocated: allocated_bytes,
             deleted: 0,
         };
         let guard = SpaceGuard {
@@ -344,8 +345,8 @@ mod tests {
             retries: 0,
             group_count: 1,
         };
-        let is_due = |allocated, is_retry| {
-            guard.is_checkpoint_due((280, 20, 300), usage(allocated), balance, is_retry)
+        let is_due = |allocated_bytes, is_retry| {
+            guard.is_checkpoint_due((280, 20, 300), usage(allocated_bytes), balance, is_retry)
         };
         assert!(!is_due(400, false));
         assert!(is_due(400, true));

@@ -181,8 +181,10 @@ impl WaitingSince {
     }
 
     fn elapsed_nanos(&self, clock: Clock) -> u64 {
-        let since = self.0.get().checked_sub(1);
-        since.map_or(0, |since| clock.now().as_nanos().saturating_sub(since))
+        let since_nanos = self.0.get().checked_sub(1);
+        since_nanos.map_or(0, |since_nanos| {
+            clock.now().as_nanos().saturating_sub(since_nanos)
+        })
     }
 }
 
@@ -243,7 +245,7 @@ impl Counts {
     /// node that serves clients.
     #[must_use]
     pub fn stages_us(&self) -> Stages {
-        let mean = |ns: u64, count: u64| {
+        let mean_us = |ns: u64, count: u64| {
             if count == 0 {
                 0.0
             } else {
@@ -253,15 +255,15 @@ impl Counts {
         if self.total_count == 0 {
             return Stages::default();
         }
-        let queue = mean(self.queue_ns, self.queue_count);
-        let sync = mean(self.sync_ns, self.sync_count);
-        let apply = mean(self.apply_ns, self.apply_count);
-        let total = mean(self.total_ns, self.total_count);
+        let queue_us = mean_us(self.queue_ns, self.queue_count);
+        let sync_us = mean_us(self.sync_ns, self.sync_count);
+        let apply_us = mean_us(self.apply_ns, self.apply_count);
+        let total_us = mean_us(self.total_ns, self.total_count);
         Stages {
-            queue,
-            sync,
-            network: (total - queue - sync - apply).max(0.0),
-            apply,
+            queue: queue_us,
+            sync: sync_us,
+            network: (total_us - queue_us - sync_us - apply_us).max(0.0),
+            apply: apply_us,
         }
     }
 }

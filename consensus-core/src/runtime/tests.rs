@@ -74,8 +74,8 @@ async fn every_call_of_many_clients_completes(options: Options) {
     for node in &nodes {
         wait_for_open_calls(node, 0).await;
     }
-    let responses = nodes.iter().map(|node| node.counts().answers);
-    assert_eq!(responses.sum::<u64>(), 1000);
+    let response_counts = nodes.iter().map(|node| node.counts().answers);
+    assert_eq!(response_counts.sum::<u64>(), 1000);
     for node in nodes {
         node.shutdown().await.expect("stops in order");
     }
@@ -128,14 +128,14 @@ async fn a_full_queue_responds_busy() {
         ..Options::default()
     });
     // Nothing runs before the first await.
-    let (first, second, third) = (
+    let (first_reply, second_reply, third_reply) = (
         call(&nodes[0], "a"),
         call(&nodes[0], "b"),
         call(&nodes[0], "c"),
     );
-    assert_eq!(third.await, Answer::Refused(Refusal::Busy));
-    assert_eq!(first.await, Answer::Done(body("a")));
-    assert_eq!(second.await, Answer::Done(body("b")));
+    assert_eq!(third_reply.await, Answer::Refused(Refusal::Busy));
+    assert_eq!(first_reply.await, Answer::Done(body("a")));
+    assert_eq!(second_reply.await, Answer::Done(body("b")));
     assert_eq!(nodes[0].counts().refused_busy, 1);
 }
 
@@ -147,18 +147,18 @@ async fn a_rejected_caller_waits_for_capacity_until_the_queue_is_drained() {
         ..Options::default()
     });
     let text = "x".repeat(60);
-    let first = call(&nodes[0], &text);
-    let second = call(&nodes[0], &text).await;
-    assert_eq!(second, Answer::Refused(Refusal::Busy));
-    let mut capacity = Box::pin(nodes[0].handle().room());
+    let first_reply = call(&nodes[0], &text);
+    let second_response = call(&nodes[0], &text).await;
+    assert_eq!(second_response, Answer::Refused(Refusal::Busy));
+    let mut capacity_wait = Box::pin(nodes[0].handle().room());
     let is_pending = core::future::poll_fn(|context| {
-        core::task::Poll::Ready(capacity.as_mut().poll(context).is_pending())
+        core::task::Poll::Ready(capacity_wait.as_mut().poll(context).is_pending())
     });
     assert!(is_pending.await, "the node has not run yet");
-    capacity.await;
-    let second = call(&nodes[0], &text);
-    assert_eq!(first.await, Answer::Done(body(&text)));
-    assert_eq!(second.await, Answer::Done(body(&text)));
+    capacity_wait.await;
+    let retry_reply = call(&nodes[0], &text);
+    assert_eq!(first_reply.await, Answer::Done(body(&text)));
+    assert_eq!(retry_reply.await, Answer::Done(body(&text)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -189,14 +189,14 @@ async fn more_open_calls_than_allowed_are_rejected_as_busy() {
         calls_open: 1,
         ..Options::default()
     });
-    let (first, second) = (call(&nodes[0], "a"), call(&nodes[0], "b"));
-    assert_eq!(second.await, Answer::Refused(Refusal::Busy));
-    assert_eq!(first.await, Answer::Done(body("a")));
+    let (first_reply, second_reply) = (call(&nodes[0], "a"), call(&nodes[0], "b"));
+    assert_eq!(second_reply.await, Answer::Refused(Refusal::Busy));
+    assert_eq!(first_reply.await, Answer::Done(body("a")));
 }
 
 /// A service on its own thread updates the counter shortly after it responds.
-async fn wait_for_open_calls(node: &Running<Toy>, calls: u64) {
-    let are_open = || node.counts().calls_open == calls;
+async fn wait_for_open_calls(node: &Running<Toy>, call_count: u64) {
+    let are_open = || node.counts().calls_open == call_count;
     wait_until("the open calls are counted", are_open).await;
 }
 

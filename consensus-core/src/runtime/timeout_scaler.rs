@@ -97,8 +97,8 @@ impl core::fmt::Display for TimeoutWarning {
         } = self;
         let (option, value) = (timeouts.option(), timeouts.value());
         // Round up to a value that an operator would write.
-        let round_up = |span: Duration, step_ms: u64| {
-            let steps = (span.as_millis() as u64).div_ceil(step_ms);
+        let round_up = |duration: Duration, step_ms: u64| {
+            let steps = (duration.as_millis() as u64).div_ceil(step_ms);
             Duration::from_millis(steps * step_ms)
         };
         let needed_timeout = round_up(timeouts.needed(*round_trip + *disk_write_time), 50);
@@ -334,15 +334,15 @@ mod tests {
         )
     }
 
-    /// Samples `round_trip` to node 3 for `span`, at a node's usual interval. Returns the
+    /// Samples `round_trip` to node 3 for `duration`, at a node's usual interval. Returns the
     /// warnings.
     fn sample_for(
         scaler: &mut TimeoutScaler,
         now: &mut Time,
-        span: Duration,
+        duration: Duration,
         round_trip: Duration,
     ) -> Vec<TimeoutWarning> {
-        let end = *now + span;
+        let end = *now + duration;
         let mut warnings = Vec::new();
         while *now < end {
             assert!(scaler.is_due(*now));
@@ -431,7 +431,7 @@ mod tests {
     #[test]
     fn writes_queued_behind_one_slow_sync_scale_no_timeout() {
         let mut scaler = new_scaler(ELECTION_TIMEOUTS.stretched_when(true).behind_disks());
-        let at = |span| Time::ZERO + ms(span);
+        let at = |millis| Time::ZERO + ms(millis);
         scaler.on_synced(at(500), at(0));
         scaler.on_synced(at(505), at(10));
         scaler.measure(at(505), &[NEAR_PEER]);
@@ -441,7 +441,10 @@ mod tests {
     #[test]
     fn an_idle_node_forgets_that_its_disk_was_slow() {
         let mut scaler = new_scaler(ELECTION_TIMEOUTS.stretched_when(true).behind_disks());
-        let (at, round_trips) = (|span| Time::ZERO + ms(span), [(NodeId(2), Duration::ZERO)]);
+        let (at, round_trips) = (
+            |millis| Time::ZERO + ms(millis),
+            [(NodeId(2), Duration::ZERO)],
+        );
         scaler.on_synced(at(200), at(0));
         scaler.on_synced(at(400), at(200));
         scaler.measure(at(400), &round_trips);
@@ -473,13 +476,13 @@ mod tests {
     fn many_awake_groups_scale_default_timeouts_and_heartbeats() {
         let scaled_timeouts =
             |scaler: &TimeoutScaler| (scaler.scale_timeout(ms(150)), scaler.scale_period(ms(50)));
-        let unscaled = (ms(150), ms(50));
+        let unscaled_timeouts = (ms(150), ms(50));
         for (timeouts, expected_under_load) in [
             (
                 ELECTION_TIMEOUTS.stretched_when(true),
                 (ms(3_000), ms(1_000)),
             ),
-            (ELECTION_TIMEOUTS, unscaled),
+            (ELECTION_TIMEOUTS, unscaled_timeouts),
         ] {
             let (mut scaler, mut now) = (new_scaler(timeouts), Time::ZERO);
             let awake_groups = AwakeGroups::default();
@@ -503,7 +506,7 @@ mod tests {
             );
             other_groups.truncate(200);
             sample_for(&mut scaler, &mut now, ms(5_000), ms(1));
-            assert_eq!(scaled_timeouts(&scaler), unscaled);
+            assert_eq!(scaled_timeouts(&scaler), unscaled_timeouts);
         }
     }
 

@@ -16,31 +16,34 @@ impl WorkerPermit {
     /// Returns `None` if services could then occupy all worker threads.
     pub(super) fn try_acquire() -> Option<Self> {
         let runtime = Handle::current();
-        let threads = match crate::platform::simulated() {
+        let worker_count = match crate::platform::simulated() {
             // A simulation has one thread, but must run the code of machines with more.
             Some(process) => {
-                let mut random = [0];
-                process.fill_random(&mut random);
-                1 + usize::from(random[0] % 2)
+                let mut random_bytes = [0];
+                process.fill_random(&mut random_bytes);
+                1 + usize::from(random_bytes[0] % 2)
             }
             None => runtime.metrics().num_workers(),
         };
-        let id = runtime.id();
-        let mut services = lock(&PERMIT_RUNTIMES);
-        let permits_held = services.iter().filter(|other| **other == id).count();
-        if permits_held + 1 >= threads {
+        let runtime_id = runtime.id();
+        let mut permit_runtimes = lock(&PERMIT_RUNTIMES);
+        let permits_held = permit_runtimes
+            .iter()
+            .filter(|other_id| **other_id == runtime_id)
+            .count();
+        if permits_held + 1 >= worker_count {
             return None;
         }
-        services.push(id);
-        Some(Self(id))
+        permit_runtimes.push(runtime_id);
+        Some(Self(runtime_id))
     }
 }
 
 impl Drop for WorkerPermit {
     fn drop(&mut self) {
-        let mut services = lock(&PERMIT_RUNTIMES);
-        if let Some(position) = services.iter().position(|id| *id == self.0) {
-            services.swap_remove(position);
+        let mut permit_runtimes = lock(&PERMIT_RUNTIMES);
+        if let Some(position) = permit_runtimes.iter().position(|id| *id == self.0) {
+            permit_runtimes.swap_remove(position);
         }
     }
 }

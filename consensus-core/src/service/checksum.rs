@@ -117,12 +117,12 @@ impl fmt::Debug for dyn Checker {
 mod tests {
     use super::*;
 
-    fn checksum_of(ordered: &'static [&str], unordered: &'static [&str]) -> u64 {
+    fn checksum_of(ordered_fields: &'static [&str], unordered_items: &'static [&str]) -> u64 {
         let checksum = Checksum::deferred(move |digest| {
-            for field in ordered {
+            for field in ordered_fields {
                 digest.write(field.as_bytes())?;
             }
-            for item in unordered {
+            for item in unordered_items {
                 digest.write_unordered(&[item.as_bytes()])?;
             }
             Ok(())

@@ -28,7 +28,7 @@ impl Churn {
         self,
         applied_index: u64,
         members: &Membership,
-        token: impl FnOnce() -> Token,
+        next_token: impl FnOnce() -> Token,
     ) -> Option<Request> {
         if self.every == 0 || !applied_index.is_multiple_of(self.every) {
             return None;
@@ -39,7 +39,10 @@ impl Churn {
             let voter_index = (turn / 6) as usize % members.voters.len().max(1);
             let target_voter = members.voters.get(voter_index).map(|member| member.node);
             let to = target_voter.filter(|_| turn.is_multiple_of(2));
-            return Some(Request::TransferLeadership { token: token(), to });
+            return Some(Request::TransferLeadership {
+                token: next_token(),
+                to,
+            });
         }
         let changes = if self.voters {
             Self::voter_changes(turn, members)?
@@ -47,7 +50,7 @@ impl Churn {
             Self::learner_changes(turn, members)
         };
         Some(Request::ChangeMembers {
-            token: token(),
+            token: next_token(),
             changes,
         })
     }

@@ -31,8 +31,8 @@ impl Manage {
     }
 
     /// Encodes the result of a membership change.
-    pub(crate) fn encode_change_index(entry: Index) -> Bytes {
-        encode_result(entry)
+    pub(crate) fn encode_change_index(entry_index: Index) -> Bytes {
+        encode_result(entry_index)
     }
 }
 
@@ -345,7 +345,7 @@ mod tests {
             members,
             ..Group::default()
         };
-        let before = group(Membership {
+        let group_before = group(Membership {
             voters: alloc::vec![member(1), member(2)],
             ..Membership::default()
         });
@@ -357,10 +357,10 @@ mod tests {
             [set_context(2, "old"), set_context(2, "new")],
             [Demote(NodeId(2)), set_context(2, "")],
         ] {
-            let after = before.members.changed(&changes, |_| true);
-            let after = group(after.expect("the batch is valid"));
-            assert!(after.reflects_all(&changes), "{changes:?}");
-            assert!(!before.reflects_all(&changes), "{changes:?}");
+            let new_members = group_before.members.changed(&changes, |_| true);
+            let group_after = group(new_members.expect("the batch is valid"));
+            assert!(group_after.reflects_all(&changes), "{changes:?}");
+            assert!(!group_before.reflects_all(&changes), "{changes:?}");
         }
     }
 }

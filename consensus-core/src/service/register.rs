@@ -225,12 +225,17 @@ impl RegisterService {
                 self.read(key, jobs, sink);
             }
             JobKind::Put { .. } => self.put(key, job, sink),
-            JobKind::CompareAndSet { expected, .. } => {
-                let expected = *expected;
+            JobKind::CompareAndSet {
+                expected: expected_version,
+                ..
+            } => {
+                let expected_version = *expected_version;
                 // Any node may propose version 1. A later version requires the previous value,
                 // including its list of earlier writes.
-                if expected == Version::ZERO || self.cache.version(key) == Some(expected) {
-                    self.propose(key, job, expected.next(), sink);
+                if expected_version == Version::ZERO
+                    || self.cache.version(key) == Some(expected_version)
+                {
+                    self.propose(key, job, expected_version.next(), sink);
                 } else {
                     self.read(key, alloc::vec![job], sink);
                 }
@@ -291,10 +296,10 @@ impl RegisterService {
             jobs,
             kind: RequestKind::Reading,
         };
-        let key_read = key.clone();
+        let read_key = key.clone();
         let request = Request::Read {
             token,
-            key: key_read,
+            key: read_key,
         };
         self.submit_request(key, in_flight, request, sink);
     }
@@ -396,13 +401,13 @@ impl RegisterService {
             }
             Event::Undecided { token } => self.fail_request(token, |_, _| Answer::Unknown, sink),
             Event::Rejected { token, reason } => {
-                let response = |job: &Job, _: RequestKind| match reason {
+                let response_for = |job: &Job, _: RequestKind| match reason {
                     Reason::Busy if job.unresolved_version.is_none() => {
                         Answer::Refused(Refusal::Busy)
                     }
                     _ => Answer::Unknown,
                 };
-                self.fail_request(token, response, sink);
+                self.fail_request(token, response_for, sink);
             }
         }
     }
@@ -410,12 +415,12 @@ impl RegisterService {
     fn fail_request(
         &mut self,
         token: Token,
-        response: impl Fn(&Job, RequestKind) -> Answer,
+        response_for: impl Fn(&Job, RequestKind) -> Answer,
         sink: &mut Sink<'_>,
     ) {
         if let Some((key, in_flight)) = self.take_in_flight(token) {
             for job in in_flight.jobs {
-                self.respond(job.id, response(&job, in_flight.kind), sink);
+                self.respond(job.id, response_for(&job, in_flight.kind), sink);
             }
             self.start_next_job(&key, sink);
         }

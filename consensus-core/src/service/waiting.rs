@@ -41,8 +41,8 @@ impl PendingCalls {
     /// Adds a call, with the work of the transaction that it begins, if any. Returns `None` if that
     /// would exceed the limit on calls or bytes.
     pub(super) fn try_insert(&mut self, id: CallId, work: &[(NodeId, Bytes)]) -> Option<Token> {
-        let bytes: usize = work.iter().map(|(_, work)| work.len()).sum();
-        if exceeds_pending_bytes(bytes, self.bytes) || self.calls.len() >= self.calls_max {
+        let work_bytes: usize = work.iter().map(|(_, work)| work.len()).sum();
+        if exceeds_pending_bytes(work_bytes, self.bytes) || self.calls.len() >= self.calls_max {
             return None;
         }
         let token = self.new_token();
@@ -50,11 +50,11 @@ impl PendingCalls {
             token.0,
             PendingCall {
                 id,
-                bytes,
+                bytes: work_bytes,
                 transaction: None,
             },
         );
-        self.bytes += bytes;
+        self.bytes += work_bytes;
         Some(token)
     }
 

@@ -38,11 +38,15 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
     }
 
     fn ignored_options(options: &Options<G, C>, _: bool) -> Vec<String> {
-        let group = G::ignored_options(&options.group, true);
-        let commit = C::ignored_options(&options.commit, true);
-        let group = group.iter().map(|name| format!("group.{name}"));
-        let commit = commit.iter().map(|name| format!("commit.{name}"));
-        group.chain(commit).collect()
+        let group_option_names = G::ignored_options(&options.group, true);
+        let commit_option_names = C::ignored_options(&options.commit, true);
+        let group_option_names = group_option_names
+            .iter()
+            .map(|name| format!("group.{name}"));
+        let commit_option_names = commit_option_names
+            .iter()
+            .map(|name| format!("commit.{name}"));
+        group_option_names.chain(commit_option_names).collect()
     }
 
     fn supersedes(newer: &Self::Message, delayed: &Self::Message) -> bool {
@@ -74,16 +78,19 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
     }
 
     fn draw(members: &Members, rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Options<G, C> {
-        let count = members.count();
-        let replicas = match rng(0..=2) {
-            0 => count.min(3),
-            _ => count,
+        let machine_count = members.count();
+        let replica_count = match rng(0..=2) {
+            0 => machine_count.min(3),
+            _ => machine_count,
         };
-        let group = Members::new(members.iter().take(replicas));
+        let group_members = Members::new(members.iter().take(replica_count));
         Options {
             shards: rng(3..=5) as u16,
-            replicas: Some(replicas),
-            group: group.map_or_else(|_| Default::default(), |group| G::draw(&group, rng)),
+            replicas: Some(replica_count),
+            group: group_members.map_or_else(
+                |_| Default::default(),
+                |group_members| G::draw(&group_members, rng),
+            ),
             commit: C::draw(members, rng),
             store: Limits {
                 checkpoint_every: rng(1..=30) as usize,
@@ -115,11 +122,11 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
     /// No single record holds the state. The size covers every local replica, wherever its shard
     /// is hosted.
     fn checkpoint(&self) -> Option<(Lsn, usize)> {
-        let sizes = self
+        let snapshot_sizes = self
             .shards
             .values()
             .map(|host| host.protocol.snapshot_bytes());
-        Some((Lsn::ZERO, sizes.sum()))
+        Some((Lsn::ZERO, snapshot_sizes.sum()))
     }
 
     fn evictions(&mut self) -> impl Iterator<Item = (usize, &mut Eviction)> {
@@ -128,8 +135,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
     }
 
     /// Indexes and epochs repeat across shards, so only the shard identifies an entry's log.
-    fn entries_of(log: usize, record: &Self::Record) -> Option<&Run> {
-        Host::<G, C>::entries(&record.record).filter(|_| usize::from(record.shard.0) == log)
+    fn entries_of(log_number: usize, record: &Self::Record) -> Option<&Run> {
+        Host::<G, C>::entries(&record.record).filter(|_| usize::from(record.shard.0) == log_number)
     }
 
     fn set_own_disk(&mut self, disk: OwnDisk) {
@@ -149,7 +156,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
 
     /// With fewer replicas than machines, a machine may hold no replica.
     fn elects_leader(config: &Config<G, C>) -> bool {
-        !config.hosts.is_empty()
+        !config.local_replica_configs.is_empty()
     }
 
     /// A machine knows the leaders only of the shards that it replicates.
@@ -159,22 +166,25 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         };
         let remote_shards = placement
             .groups()
-            .filter(|(_, group)| !group.contains(node));
-        let dependency = |(shard, group): (NodeId, &Members)| {
-            Dependency::majority(&format!("a majority of shard {shard}"), group.iter())
+            .filter(|(_, shard_members)| !shard_members.contains(node));
+        let dependency = |(shard, shard_members): (NodeId, &Members)| {
+            Dependency::majority(
+                &format!("a majority of shard {shard}"),
+                shard_members.iter(),
+            )
         };
         remote_shards.map(dependency).collect()
     }
 
     fn cluster_settings(options: &Options<G, C>) -> Vec<(&'static str, String)> {
-        let replicas = options
+        let replica_count = options
             .replicas
             .map_or("all".into(), |count| format!("{count}"));
         let mut settings = G::cluster_settings(&options.group);
         settings.extend(C::cluster_settings(&options.commit));
         settings.extend([
             ("shards", format!("{}", options.shards)),
-            ("replicas", replicas),
+            ("replicas", replica_count),
             ("log_algorithm", G::NAME.into()),
             ("commit_algorithm", C::NAME.into()),
         ]);
@@ -197,8 +207,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
     /// Every shard needs a majority of its replicas, and the shards are on different machines.
     fn needed(options: &Options<G, C>, members: &Members) -> usize {
         // A starting node asks before `config` has rejected more replicas than members.
-        let replicas = options.replicas.unwrap_or(usize::MAX).min(members.count());
-        members.count() + majority(replicas) - replicas
+        let replica_count = options.replicas.unwrap_or(usize::MAX).min(members.count());
+        members.count() + majority(replica_count) - replica_count
     }
 
     fn outside(options: &Options<G, C>) -> &'static [FaultKind] {
@@ -232,8 +242,9 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
     /// The unresolved transactions of the shards that are hosted here.
     fn unresolved(&self) -> Option<Unresolved> {
         let hosts = self.shards.values();
-        let per_shard = hosts.filter_map(|host| host.protocol.hosted_node()?.unresolved());
-        Some(per_shard.fold(Unresolved::default(), Unresolved::and))
+        let unresolved_per_shard =
+            hosts.filter_map(|host| host.protocol.hosted_node()?.unresolved());
+        Some(unresolved_per_shard.fold(Unresolved::default(), Unresolved::and))
     }
 
     fn warning(&self) -> Option<String> {

@@ -92,9 +92,9 @@ pub struct Config<G: LogAlgorithm, C: CommitAlgorithm> {
     pub(super) node: NodeId,
     pub(super) placement: Placement,
     /// The shards with a replica on this machine.
-    pub(super) hosts: SortedMap<NodeId, HostConfig<G, C>>,
+    pub(super) local_replica_configs: SortedMap<NodeId, HostConfig<G, C>>,
     /// The configuration of every group at one of its replicas, for invariants.
-    pub(super) groups: SortedMap<NodeId, G::Config>,
+    pub(super) group_configs: SortedMap<NodeId, G::Config>,
     /// The commit protocol's configuration at one shard, for invariants.
     pub(super) commit: C::Config,
     /// The timeouts of every group.
@@ -115,7 +115,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
             ("snapshot_part", options.snapshot_part),
             ("checkpoint_every", options.store.checkpoint_every),
         ];
-        if let Some((name, _)) = nonzero_options.iter().find(|(_, number)| *number == 0) {
+        if let Some((name, _)) = nonzero_options.iter().find(|(_, value)| *value == 0) {
             return Err(format!("{name} must be more than zero"));
         }
         if options.store.read_bytes_max <= REPLY_OVERHEAD_BYTES {
@@ -126,35 +126,38 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
         let placement = options.placement(members, node)?;
         let shards = &placement.shards;
         let commit_options = C::coordinated_by_all(options.commit.clone());
-        let (mut hosts, mut groups) = (SortedMap::new(), SortedMap::new());
-        for (shard, group) in placement.groups() {
-            let first_replica = group.iter().next().unwrap_or(node);
-            groups.insert(shard, G::config(&options.group, group, first_replica)?);
-            if group.contains(node) {
+        let (mut local_replica_configs, mut group_configs) = (SortedMap::new(), SortedMap::new());
+        for (shard, shard_members) in placement.groups() {
+            let first_replica = shard_members.iter().next().unwrap_or(node);
+            group_configs.insert(
+                shard,
+                G::config(&options.group, shard_members, first_replica)?,
+            );
+            if shard_members.contains(node) {
                 // Omit a readmitted machine from its own initial members, or its blank replica
                 // would campaign.
                 let initial_members =
-                    Members::new(group.iter().filter(|node| members.contains(*node)));
-                let group = initial_members.map_err(|_| {
+                    Members::new(shard_members.iter().filter(|node| members.contains(*node)));
+                let initial_members = initial_members.map_err(|_| {
                     format!("machine {node} had the only replica of shard {shard}: restore its data directory")
                 })?;
-                let host = HostConfig {
+                let host_config = HostConfig {
                     node,
                     // The host would treat a busy rejection as a loss of leadership.
-                    group: G::never_busy(G::config(&options.group, &group, node)?),
+                    group: G::never_busy(G::config(&options.group, &initial_members, node)?),
                     hosted: C::config(&commit_options, shards, shard)?,
                     reclaim_every: options.reclaim_every,
                     compact_every: options.compact_every,
                     snapshot_part_bytes: options.snapshot_part,
                     skips_leadership_proof: options.skips_leadership_proof(),
                 };
-                hosts.insert(shard, host);
+                local_replica_configs.insert(shard, host_config);
             }
         }
         Ok(Self {
             node,
-            hosts,
-            groups,
+            local_replica_configs,
+            group_configs,
             commit: C::config(&commit_options, shards, NodeId(1))?,
             timeouts: G::timeouts(&options.group),
             placement,
@@ -200,8 +203,8 @@ where
         Self {
             node: self.node,
             placement: self.placement.clone(),
-            hosts: self.hosts.clone(),
-            groups: self.groups.clone(),
+            local_replica_configs: self.local_replica_configs.clone(),
+            group_configs: self.group_configs.clone(),
             timeouts: self.timeouts,
             commit: self.commit.clone(),
         }

@@ -34,8 +34,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> ShardedInvariants<G, C> {
         self.check_counts.clear();
         self.check_counts
             .resize(PropertyNames::<G, C>::ALL.len(), 0);
-        for shard in self.shards.values() {
-            let (shard_counts, group_counts) = (shard.check_counts, shard.group.judged());
+        for invariants in self.shards.values() {
+            let (shard_counts, group_counts) = (invariants.check_counts, invariants.group.judged());
             let group_offset = self.check_counts.len() - group_counts.len();
             let shard_counts = (0..).zip(shard_counts.iter());
             let indexed_counts = shard_counts.chain((group_offset..).zip(group_counts));
@@ -53,8 +53,9 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Invariants<Sharded<G, C>> for ShardedI
     const PROPERTIES: &'static [&'static str] = PropertyNames::<G, C>::ALL;
 
     fn new(config: &Config<G, C>) -> Self {
-        let groups = config.groups.iter();
-        let shards = groups.map(|(shard, group)| (*shard, HostInvariants::new(group, *shard)));
+        let group_configs = config.group_configs.iter();
+        let shards = group_configs
+            .map(|(shard, group_config)| (*shard, HostInvariants::new(group_config, *shard)));
         let mut invariants = Self {
             shards: shards.collect(),
             commit: C::Invariants::new(&config.commit),
@@ -71,7 +72,9 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Invariants<Sharded<G, C>> for ShardedI
     ) -> Result<(), Violation> {
         let Record { shard, record, .. } = record;
         match (self.shards.get_mut(shard), record) {
-            (Some(shard), replicated::Record::Group(record)) => shard.group.durable(node, record),
+            (Some(invariants), replicated::Record::Group(record)) => {
+                invariants.group.durable(node, record)
+            }
             // A snapshot is checked by `check_one_disk` when it is restored.
             _ => Ok(()),
         }
@@ -84,8 +87,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Invariants<Sharded<G, C>> for ShardedI
     ) -> Result<(), Violation> {
         match message {
             Message::Replica { shard, message } => match (self.shards.get_mut(shard), message) {
-                (Some(shard), replicated::Message::Group(message)) => {
-                    shard.group.sent(node, message)
+                (Some(invariants), replicated::Message::Group(message)) => {
+                    invariants.group.sent(node, message)
                 }
                 _ => Ok(()),
             },
@@ -120,8 +123,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Invariants<Sharded<G, C>> for ShardedI
     }
 
     fn disk_replaced(&mut self, node: NodeId) {
-        for shard in self.shards.values_mut() {
-            shard.group.disk_replaced(node);
+        for invariants in self.shards.values_mut() {
+            invariants.group.disk_replaced(node);
         }
     }
 

@@ -142,16 +142,16 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
             pinning.count_record::<G, _>(lsn, &record);
             let Record {
                 shard,
-                shards,
+                shards: shard_count,
                 record,
             } = record;
             last_lsn = lsn;
-            if shards != config.shard_count() {
+            if shard_count != config.shard_count() {
                 let reason = "the cluster was created with another number of shards, which decides where each key \
                     is stored: set the original number";
                 return Err(RecoverError { lsn, reason });
             }
-            if !config.hosts.contains_key(&shard) {
+            if !config.local_replica_configs.contains_key(&shard) {
                 let reason = "it belongs to a shard that has no replica on this machine";
                 return Err(RecoverError { lsn, reason });
             }
@@ -160,11 +160,14 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
                 .or_default()
                 .push((lsn, record));
         }
-        let shards = config.hosts.iter().map(|(shard, host)| {
-            let records = records_by_shard.remove(shard).unwrap_or_default();
-            let host = Host::recover_until(host.clone(), boot, records, last_lsn)?;
-            Ok((*shard, NestedProtocol::new(host, last_lsn)))
-        });
+        let shards = config
+            .local_replica_configs
+            .iter()
+            .map(|(shard, host_config)| {
+                let records = records_by_shard.remove(shard).unwrap_or_default();
+                let host = Host::recover_until(host_config.clone(), boot, records, last_lsn)?;
+                Ok((*shard, NestedProtocol::new(host, last_lsn)))
+            });
         Ok(Self {
             shards: shards.collect::<Result<_, RecoverError>>()?,
             config,
@@ -213,12 +216,12 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
                 continue;
             };
             host.flush(now, &tag, effects);
-            let (incarnation, host_released) =
+            let (incarnation, host_released_before) =
                 (host.protocol.hosted_incarnation(), host.released_before);
             let (latest_incarnation, _) = host.protocol.latest_incarnation;
             released_before = Some(
-                released_before.map_or(host_released, |released_before: Lsn| {
-                    released_before.min(host_released)
+                released_before.map_or(host_released_before, |released_before: Lsn| {
+                    released_before.min(host_released_before)
                 }),
             );
             self.report_members(shard, effects);
@@ -274,14 +277,14 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             .shards
             .iter()
             .map(|(shard, host)| (shard, &host.protocol));
-        let status = hosts.map(|(shard, host)| ShardStatus {
+        let statuses = hosts.map(|(shard, host)| ShardStatus {
             shard: *shard,
             group: describe_group(host.replica()),
             run: host.latest_incarnation.0,
             node: host.hosted_node().map(&describe_node),
             records: host.record_count(),
         });
-        status.collect()
+        statuses.collect()
     }
 }
 
@@ -344,10 +347,10 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         let total_bytes = hosts.map(|host| host.protocol.snapshot_bytes()).sum();
         let shard_count = self.shards.len();
         for (shard, host) in &mut self.shards {
-            let bytes = host.protocol.snapshot_bytes();
+            let snapshot_bytes = host.protocol.snapshot_bytes();
             host.protocol.may_rewrite_snapshot =
                 self.pinning
-                    .justifies_snapshot(*shard, bytes, shard_count, total_bytes);
+                    .justifies_snapshot(*shard, snapshot_bytes, shard_count, total_bytes);
         }
         self.step_all_shards(now, &Input::Reclaim(before), effects);
     }
@@ -356,8 +359,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     fn remote_leader(&self) -> Option<NodeId> {
         let leaders = self.shards.values().filter_map(|host| host.protocol.leader);
         let mut leaders = leaders.peekable();
-        let first = leaders.peek().copied();
-        first.filter(|_| leaders.all(|leader| leader != self.config.node))
+        let first_leader = leaders.peek().copied();
+        first_leader.filter(|_| leaders.all(|leader| leader != self.config.node))
     }
 
     /// Forwards the messages and events of a shard's replica and node.

@@ -214,8 +214,11 @@ impl<G: Wire, C: Wire> Wire for Message<G, C> {
                     .copied()
                     .filter(|kind| *kind == KIND_RELAYED)
                 {
-                    let what = "a relayed Message";
-                    return Err(DecodeError::UnknownKind { kind, what });
+                    let type_description = "a relayed Message";
+                    return Err(DecodeError::UnknownKind {
+                        kind,
+                        what: type_description,
+                    });
                 }
                 Ok(Self::Relayed {
                     from,

@@ -68,11 +68,11 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         let (route, leader) = self.route(shard);
         if !message.can_wait() {
             // A deferrable message, such as an acknowledgement, expects no reply.
-            let bytes = match message {
+            let body_bytes = match message {
                 Message::Ask { body, .. } => body.len(),
                 _ => 0,
             };
-            route.on_sent(now, bytes);
+            route.on_sent(now, body_bytes);
         }
         let route = *route;
         for machine in self.config.placement.machines_of(shard) {
@@ -200,7 +200,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         &mut self,
         now: Time,
         machine: NodeId,
-        (shard, run): (NodeId, Boot),
+        (shard, incarnation): (NodeId, Boot),
         id: u64,
         body: Bytes,
         effects: &mut Effects<Self>,
@@ -208,7 +208,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         let Some(hosted_incarnation) = self.hosted_incarnations.get(&shard).copied() else {
             return;
         };
-        if run == hosted_incarnation {
+        if incarnation == hosted_incarnation {
             let from = machine;
             let event = Event::Asked {
                 from,
@@ -217,11 +217,11 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 body,
             };
             effects.emit_early(event, NO_RECORD);
-        } else if run < hosted_incarnation {
-            let (run, body) = (hosted_incarnation, None);
+        } else if incarnation < hosted_incarnation {
+            let (incarnation, body) = (hosted_incarnation, None);
             let message = Message::Answer {
                 shard,
-                run,
+                run: incarnation,
                 id,
                 body,
             };

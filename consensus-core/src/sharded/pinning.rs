@@ -52,12 +52,12 @@ impl PinnedLogTracker {
         self.logged_bytes += SYNC_PADDING_BYTES;
     }
 
-    /// Whether `shard` pins enough of the log to justify a snapshot of `bytes`. The machine has
+    /// Whether `shard` pins enough of the log to justify a snapshot of `snapshot_bytes`. The machine has
     /// `shard_count` replicas, whose snapshots would take `total_bytes` bytes.
     pub(super) fn justifies_snapshot(
         &self,
         shard: NodeId,
-        bytes: usize,
+        snapshot_bytes: usize,
         shard_count: usize,
         total_bytes: usize,
     ) -> bool {
@@ -68,7 +68,7 @@ impl PinnedLogTracker {
                 .copied()
                 .unwrap_or(0);
         // Every shard may pay for the same stretch of log, so each is charged for all of them.
-        let cost = total_bytes.min(bytes.saturating_mul(shard_count));
-        pinned_bytes / LOG_GROWTH_FACTOR >= cost as u64
+        let cost_bytes = total_bytes.min(snapshot_bytes.saturating_mul(shard_count));
+        pinned_bytes / LOG_GROWTH_FACTOR >= cost_bytes as u64
     }
 }

@@ -20,28 +20,30 @@ impl Placement {
     /// # Errors
     /// A message for the operator if the number of machines, shards or replicas is invalid.
     pub(super) fn new(
-        (shards, replicas): (u16, Option<usize>),
+        (shard_count, configured_replica_count): (u16, Option<usize>),
         members: &Members,
         node: NodeId,
     ) -> Result<Self, String> {
         let machines = Members::new(members.others(node).chain([node]));
         let machines = machines.map_err(|e| e.to_string())?;
         let machine_count = machines.count();
-        let replica_count = replicas.unwrap_or(machine_count);
+        let replica_count = configured_replica_count.unwrap_or(machine_count);
         if replica_count == 0 || replica_count > machine_count {
             return Err(format!(
                 "replicas = {replica_count}: there are {machine_count} machines"
             ));
         }
-        let shards = Members::new((1..=shards).map(NodeId)).map_err(|e| format!("shards: {e}"))?;
+        let shards =
+            Members::new((1..=shard_count).map(NodeId)).map_err(|e| format!("shards: {e}"))?;
         let mut replicas = SortedMap::new();
         for shard in shards.iter() {
             // Round robin: the replicas of shard n are on `replica_count` consecutive machines, starting at
             // the n-th and wrapping around.
             let first_machine_index = usize::from(shard.0 - 1) % machine_count;
-            let group = machines.iter().chain(machines.iter());
-            let group = Members::new(group.skip(first_machine_index).take(replica_count));
-            replicas.insert(shard, group.map_err(|e| e.to_string())?);
+            let shard_members = machines.iter().chain(machines.iter());
+            let shard_members =
+                Members::new(shard_members.skip(first_machine_index).take(replica_count));
+            replicas.insert(shard, shard_members.map_err(|e| e.to_string())?);
         }
         Ok(Self {
             machines,
@@ -52,7 +54,9 @@ impl Placement {
 
     /// Every shard, with the machines that hold its replicas.
     pub(super) fn groups(&self) -> impl Iterator<Item = (NodeId, &Members)> {
-        self.replicas.iter().map(|(shard, group)| (*shard, group))
+        self.replicas
+            .iter()
+            .map(|(shard, members)| (*shard, members))
     }
 
     /// The machines with a replica of `shard`.
@@ -66,11 +70,11 @@ impl Placement {
     /// The shards with a replica on `machine`.
     pub(super) fn shards_of(&self, machine: NodeId) -> impl Iterator<Item = NodeId> {
         let groups = self.groups();
-        groups.filter_map(move |(shard, group)| group.contains(machine).then_some(shard))
+        groups.filter_map(move |(shard, members)| members.contains(machine).then_some(shard))
     }
 
     pub(super) fn has_replica(&self, machine: NodeId, shard: NodeId) -> bool {
-        let group = self.replicas.get(&shard);
-        group.is_some_and(|group| group.contains(machine))
+        let members = self.replicas.get(&shard);
+        members.is_some_and(|members| members.contains(machine))
     }
 }

@@ -49,15 +49,15 @@ impl Reachability {
             .last_direct_at
             .is_none_or(|last_direct_at| now.since(last_direct_at) > LINK_SILENCE_TIMEOUT)
         {
-            let since = match self.relay_only_since {
+            let relay_only_since = match self.relay_only_since {
                 // The peer has already tried for `LINK_SILENCE_TIMEOUT`, and nothing arrived directly. Mark the
                 // link as down now, so that the reply says so and the peer's next message gets
                 // through.
                 _ if peer_needs_relay => self.last_direct_at.unwrap_or(Time::ZERO),
-                Some((since, _)) => since,
+                Some((relay_only_since, _)) => relay_only_since,
                 None => now,
             };
-            self.relay_only_since = Some((since, relay));
+            self.relay_only_since = Some((relay_only_since, relay));
         }
         if peer_needs_relay {
             self.relay_request = Some((now, relay));
@@ -68,7 +68,7 @@ impl Reachability {
     pub(super) fn relay(&self, now: Time) -> Option<NodeId> {
         let relay_request = self.relay_request;
         let relay_request =
-            relay_request.filter(|(since, _)| now.since(*since) <= RELAY_REQUEST_TTL);
+            relay_request.filter(|(requested_at, _)| now.since(*requested_at) <= RELAY_REQUEST_TTL);
         self.relay_only_since
             .or(relay_request)
             .map(|(_, relay)| relay)

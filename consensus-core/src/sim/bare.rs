@@ -53,14 +53,14 @@ impl<P: Protocol> fmt::Debug for Bare<P> {
 }
 
 impl<A: Algorithm> Bare<A> {
-    /// Creates nodes 1 to `count`, each with its start input queued.
+    /// Creates nodes 1 to `node_count`, each with its start input queued.
     ///
     /// # Panics
     /// If the options are invalid.
     #[must_use]
-    pub fn new(count: u16, options: &A::Options) -> Self {
-        let members = Members::new((1..=count).map(NodeId)).expect("distinct nodes");
-        let node = |id| {
+    pub fn new(node_count: u16, options: &A::Options) -> Self {
+        let members = Members::new((1..=node_count).map(NodeId)).expect("distinct nodes");
+        let new_node = |id| {
             let config = A::config(options, &members, id).expect("options that fit");
             Node {
                 protocol: A::recover(config, Boot(1), []).expect("an empty disk"),
@@ -72,7 +72,7 @@ impl<A: Algorithm> Bare<A> {
                 },
             }
         };
-        Self(members.iter().map(node).collect())
+        Self(members.iter().map(new_node).collect())
     }
 }
 

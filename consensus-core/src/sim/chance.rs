@@ -44,7 +44,7 @@ impl Chance {
     /// A random duration in the range, in whole nanoseconds.
     #[inline]
     pub fn span(&mut self, range: RangeInclusive<Duration>) -> Duration {
-        let nanos = |span: &Duration| u64::try_from(span.as_nanos()).unwrap_or(u64::MAX);
+        let nanos = |duration: &Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         Duration::from_nanos(self.within(nanos(range.start())..=nanos(range.end())))
     }
 
@@ -56,8 +56,8 @@ impl Chance {
 
     /// Returns true with probability `times / denominator`.
     #[inline]
-    pub fn one_in(&mut self, times: u64, denominator: u64) -> bool {
-        self.below(denominator) < times
+    pub fn one_in(&mut self, numerator: u64, denominator: u64) -> bool {
+        self.below(denominator) < numerator
     }
 
     /// A long-tailed random number with the given mean, from a piecewise linear approximation of
@@ -66,9 +66,9 @@ impl Chance {
     pub fn exponential(&mut self, mean: u64) -> u64 {
         let bits = self.bits();
         let halvings = u64::from((bits >> 32 | 1 << 31).trailing_zeros());
-        let scaled = (halvings << 32) + (bits & 0xffff_ffff);
+        let scaled_sample = (halvings << 32) + (bits & 0xffff_ffff);
         // The mean of `halvings` plus the fraction is 3/2.
-        ((u128::from(mean) * u128::from(scaled) * 2 / 3) >> 32) as u64
+        ((u128::from(mean) * u128::from(scaled_sample) * 2 / 3) >> 32) as u64
     }
 
     /// A random element of `items`, or `None` if it is empty.

@@ -135,8 +135,8 @@ impl Disk {
         self.last_lsn()
     }
 
-    pub(crate) fn force(&mut self, upto: Lsn) {
-        self.forced_lsn = upto.0;
+    pub(crate) fn force(&mut self, last_lsn: Lsn) {
+        self.forced_lsn = last_lsn.0;
     }
 
     /// Whether output waits for records that no pending sync covers.
@@ -156,25 +156,25 @@ impl Disk {
         Lsn(self.sync_target)
     }
 
-    /// Starts a sync of only the records up to `upto`, as if later ones were written while it ran.
-    pub(crate) fn start_sync_up_to(&mut self, upto: Lsn) -> Lsn {
-        self.sync_target = upto.0.clamp(self.sync_target, self.last_lsn);
+    /// Starts a sync of only the records up to `target_lsn`, as if later ones were written while it ran.
+    pub(crate) fn start_sync_up_to(&mut self, target_lsn: Lsn) -> Lsn {
+        self.sync_target = target_lsn.0.clamp(self.sync_target, self.last_lsn);
         self.syncs_in_flight += 1;
         Lsn(self.sync_target)
     }
 
     /// Ends a sync. Returns whether it made any record durable.
-    pub(crate) fn end_sync(&mut self, upto: Lsn) -> bool {
+    pub(crate) fn end_sync(&mut self, target_lsn: Lsn) -> bool {
         self.syncs_in_flight -= 1;
-        let has_advanced = upto.0 > self.synced_lsn;
-        self.synced_lsn = self.synced_lsn.max(upto.0);
+        let has_advanced = target_lsn.0 > self.synced_lsn;
+        self.synced_lsn = self.synced_lsn.max(target_lsn.0);
         has_advanced
     }
 
-    /// A sync that another group asked for has covered the records up to `upto`.
-    pub(crate) fn mark_synced(&mut self, upto: Lsn) {
-        self.sync_target = self.sync_target.max(upto.0);
-        self.synced_lsn = self.synced_lsn.max(upto.0);
+    /// A sync that another group asked for has covered the records up to `target_lsn`.
+    pub(crate) fn mark_synced(&mut self, target_lsn: Lsn) {
+        self.sync_target = self.sync_target.max(target_lsn.0);
+        self.synced_lsn = self.synced_lsn.max(target_lsn.0);
     }
 
     /// The oldest durable record that the invariants have not seen.
@@ -199,7 +199,7 @@ impl Disk {
     /// record names is ever read.
     pub(crate) fn store_snapshot(&mut self, file: SnapshotFile) {
         self.snapshots
-            .retain(|existing| existing.manifest.id != file.manifest.id);
+            .retain(|stored_file| stored_file.manifest.id != file.manifest.id);
         self.snapshots.push_back(file);
         if self.snapshots.len() > 8 {
             self.snapshots.pop_front();
@@ -232,9 +232,9 @@ impl Disk {
             Keep::All => unsynced_count,
             Keep::Torn(kept_records) => kept_records.min(unsynced_count),
         };
-        let lost = unsynced_count - kept_records;
+        let lost_records = unsynced_count - kept_records;
 
-        self.last_lsn -= lost;
+        self.last_lsn -= lost_records;
         // A restart syncs all recovered records before anything depends on them.
         self.synced_lsn = self.last_lsn;
         self.sync_target = self.last_lsn;
@@ -243,7 +243,7 @@ impl Disk {
         self.fails_next_sync = false;
         CrashLoss {
             kept: kept_records,
-            lost,
+            lost: lost_records,
         }
     }
 
@@ -286,8 +286,8 @@ impl<R> Records<R> {
 
     /// Drops the records that `disk` has released, lost or erased.
     pub(crate) fn trim(&mut self, disk: &Disk) {
-        let released = disk.first_lsn.saturating_sub(self.first_lsn) as usize;
-        self.records.drain(..released.min(self.records.len()));
+        let released_count = disk.first_lsn.saturating_sub(self.first_lsn) as usize;
+        self.records.drain(..released_count.min(self.records.len()));
         self.records.truncate(disk.retained_count());
         self.first_lsn = disk.first_lsn;
         assert_eq!(
@@ -310,22 +310,22 @@ impl<R> Records<R> {
 mod tests {
     use super::*;
 
-    fn disk(written: u64, synced: u64) -> Disk {
+    fn disk(written_count: u64, synced_count: u64) -> Disk {
         let mut disk = Disk::new();
-        for record in 1..=written {
-            if record == synced + 1 {
-                let upto = disk.start_sync();
-                disk.end_sync(upto);
+        for record in 1..=written_count {
+            if record == synced_count + 1 {
+                let target_lsn = disk.start_sync();
+                disk.end_sync(target_lsn);
             }
             disk.append();
         }
         disk
     }
 
-    /// The records that are left of `written`, each of which holds its LSN.
-    fn surviving_records(disk: &Disk, written: u64) -> Vec<u64> {
+    /// The records that are left of `written_count`, each of which holds its LSN.
+    fn surviving_records(disk: &Disk, written_count: u64) -> Vec<u64> {
         let mut records = Records::new();
-        (1..=written).for_each(|record| records.push(record));
+        (1..=written_count).for_each(|record| records.push(record));
         records.trim(disk);
         assert!(records.iter().all(|(lsn, record)| lsn.0 == *record));
         records.iter().map(|(lsn, _)| records[lsn]).collect()
@@ -333,7 +333,7 @@ mod tests {
 
     #[test]
     fn a_crash_leaves_a_prefix_and_never_less_than_was_synced() {
-        for (keep, surviving) in [
+        for (keep, surviving_count) in [
             (Keep::Synced, 3),
             (Keep::Torn(1), 4),
             (Keep::Torn(9), 5),
@@ -344,11 +344,11 @@ mod tests {
             disk.crash(keep);
             assert_eq!(
                 surviving_records(&disk, 5),
-                (1..=surviving).collect::<Vec<_>>()
+                (1..=surviving_count).collect::<Vec<_>>()
             );
             assert_eq!(
                 (disk.last_lsn(), disk.unsynced_count()),
-                (Lsn(surviving), 0)
+                (Lsn(surviving_count), 0)
             );
         }
     }
@@ -370,12 +370,12 @@ mod tests {
         let mut disk = Disk::new();
         disk.append();
         disk.force(Lsn(1));
-        let first = disk.start_sync();
+        let first_sync_lsn = disk.start_sync();
         disk.append();
         disk.append();
         disk.force(Lsn(3));
         assert!(disk.needs_sync());
-        assert!(disk.end_sync(first));
+        assert!(disk.end_sync(first_sync_lsn));
         assert_eq!((disk.start_sync(), disk.synced_lsn()), (Lsn(3), Lsn(1)));
         assert!(!disk.needs_sync());
     }

@@ -30,19 +30,19 @@ pub struct ListAppend {
     last_transaction: u64,
     entries: SortedMap<u64, Entry>,
     /// Each client's pending transaction number and, for a read, its keys.
-    pending: SortedMap<u32, (u64, Option<Vec<Bytes>>)>,
+    pending_transactions: SortedMap<u32, (u64, Option<Vec<Bytes>>)>,
     /// The lists that each client last read, with their versions.
     last_read_lists: SortedMap<u32, Vec<(u64, Item)>>,
     audit_count: u64,
     violation: Option<Violation>,
 }
 
-fn list_key(number: u64) -> Bytes {
-    format!("list {number}").into()
+fn list_key(list_id: u64) -> Bytes {
+    format!("list {list_id}").into()
 }
 
-fn account_key(number: u64) -> Bytes {
-    format!("account {number}").into()
+fn account_key(account_id: u64) -> Bytes {
+    format!("account {account_id}").into()
 }
 
 fn total_key() -> Bytes {
@@ -78,7 +78,7 @@ impl ListAppend {
         read_keys: Option<Vec<Bytes>>,
     ) -> &mut Entry {
         self.last_transaction += 1;
-        self.pending
+        self.pending_transactions
             .insert(client, (self.last_transaction, read_keys));
         self.entries.entry(self.last_transaction).or_insert(Entry {
             element: self.last_transaction,
@@ -97,17 +97,19 @@ impl ListAppend {
     /// Checks that a read of all keys is consistent: the accounts must sum to the total.
     fn audit(&mut self, items: &[Item]) {
         let balance_of = |item: &Item| parse_balance(item.value.as_ref());
-        let accounts = &items[LIST_COUNT as usize..];
-        let sum: i64 = accounts[..ACCOUNT_COUNT as usize]
+        let account_items = &items[LIST_COUNT as usize..];
+        let balance_sum: i64 = account_items[..ACCOUNT_COUNT as usize]
             .iter()
             .map(balance_of)
             .sum();
-        let total = balance_of(&accounts[ACCOUNT_COUNT as usize]);
+        let deposit_total = balance_of(&account_items[ACCOUNT_COUNT as usize]);
         self.audit_count += 1;
-        if sum != total {
+        if balance_sum != deposit_total {
             self.violation.get_or_insert(Violation {
                 property: "conserved_totals",
-                detail: format!("accounts hold {sum} together, and {total} was paid in"),
+                detail: format!(
+                    "accounts hold {balance_sum} together, and {deposit_total} was paid in"
+                ),
             });
         }
     }
@@ -129,41 +131,44 @@ impl Workload for ListAppend {
         let mut read_lists = Vec::new();
         if percentile < 60 {
             // Make the transaction conditional on keys that the client has read.
-            for (list, item) in self.last_read_lists.remove(&client).unwrap_or_default() {
+            for (list_id, item) in self.last_read_lists.remove(&client).unwrap_or_default() {
                 let version = item.version;
                 let elements = decode_elements(item.value.as_ref());
-                read_lists.push((list, elements));
+                read_lists.push((list_id, elements));
                 steps.push(Step::Expect {
-                    key: list_key(list),
+                    key: list_key(list_id),
                     version,
                 });
             }
         }
         let amount = rng.within(1..=5) as i64;
-        let from = rng.below(ACCOUNT_COUNT);
-        let (debit, credit) = match rng.one_in(1, 3) {
-            true => (account_key(from), total_key()),
-            false => (account_key(from), account_key((from + 1) % ACCOUNT_COUNT)),
+        let from_account = rng.below(ACCOUNT_COUNT);
+        let (debit_key, credit_key) = match rng.one_in(1, 3) {
+            true => (account_key(from_account), total_key()),
+            false => (
+                account_key(from_account),
+                account_key((from_account + 1) % ACCOUNT_COUNT),
+            ),
         };
         // A deposit increases both its account and the total.
-        let sign = if credit == total_key() { 1 } else { -1 };
+        let sign = if credit_key == total_key() { 1 } else { -1 };
         steps.push(Step::Add {
-            key: debit,
+            key: debit_key,
             amount: sign * amount,
         });
         steps.push(Step::Add {
-            key: credit,
+            key: credit_key,
             amount,
         });
         let first_list = rng.below(LIST_COUNT);
         let appended_lists: Vec<u64> = (0..=rng.below(3))
-            .map(|n| (first_list + n) % LIST_COUNT)
+            .map(|offset| (first_list + offset) % LIST_COUNT)
             .collect();
         let entry = self.record_invocation(client, now, None);
         (entry.appended, entry.read) = (appended_lists.clone(), read_lists);
         let value = Bytes::copy_from_slice(&entry.element.to_le_bytes());
-        steps.extend(appended_lists.iter().map(|list| Step::Append {
-            key: list_key(*list),
+        steps.extend(appended_lists.iter().map(|list_id| Step::Append {
+            key: list_key(*list_id),
             value: value.clone(),
         }));
         if rng.one_in(1, 2) {
@@ -174,7 +179,7 @@ impl Workload for ListAppend {
     }
 
     fn answered(&mut self, client: u32, now: Time, response: &Answer) {
-        let Some((element, keys)) = self.pending.remove(&client) else {
+        let Some((element, keys)) = self.pending_transactions.remove(&client) else {
             return;
         };
         let outcome = match response {
@@ -191,13 +196,14 @@ impl Workload for ListAppend {
             (Some(Outcome::Values { items }), Some(keys)) => {
                 entry.returned = Some(now);
                 let lists = keys.iter().zip(&items).filter_map(|(key, item)| {
-                    let list = (0..LIST_COUNT).find(|number| list_key(*number) == *key)?;
+                    let list = (0..LIST_COUNT).find(|list_id| list_key(*list_id) == *key)?;
                     Some((list, item.clone()))
                 });
                 let lists: Vec<_> = lists.collect();
-                let read = lists.iter();
-                let read = read.map(|(key, item)| (*key, decode_elements(item.value.as_ref())));
-                entry.read = read.collect();
+                let read_lists = lists.iter();
+                let read_lists =
+                    read_lists.map(|(key, item)| (*key, decode_elements(item.value.as_ref())));
+                entry.read = read_lists.collect();
                 let last_read_lists = lists.into_iter().take(2).collect();
                 self.last_read_lists.insert(client, last_read_lists);
                 if keys.len() > LIST_COUNT as usize {
@@ -224,12 +230,12 @@ impl Workload for ListAppend {
             return Err(violation.clone());
         }
         let entries: Vec<Entry> = self.entries.values().cloned().collect();
-        let count = serializable::check(&entries).map_err(|error| Violation {
+        let checked_count = serializable::check(&entries).map_err(|error| Violation {
             property: "strict_serializability",
             detail: error.to_string(),
         })?;
         Ok(vec![
-            ("strict_serializability", count as u64),
+            ("strict_serializability", checked_count as u64),
             ("conserved_totals", self.audit_count),
         ])
     }

@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 std::thread_local! {
     /// The random number generator for crashes. Set only while a node that may crash is running.
-    static CHANCE: RefCell<Option<Chance>> = const { RefCell::new(None) };
+    static CRASH_RNG: RefCell<Option<Chance>> = const { RefCell::new(None) };
 }
 
 /// A call to [`may_crash`] crashes the node with probability 1 in this many.
@@ -31,7 +31,7 @@ struct Crash;
 /// The crash unwinds like a panic, so destructors run. An open transaction's destructor must roll
 /// it back.
 pub fn may_crash() {
-    let should_crash = CHANCE.with_borrow_mut(|rng| {
+    let should_crash = CRASH_RNG.with_borrow_mut(|rng| {
         let rng = rng.as_mut();
         rng.is_some_and(|rng| rng.one_in(1, CRASH_ONE_IN))
     });
@@ -47,9 +47,9 @@ pub(super) fn run_with_crashes(rng: &mut Option<Chance>, work: impl FnOnce()) ->
         work();
         return true;
     }
-    CHANCE.set(rng.take());
+    CRASH_RNG.set(rng.take());
     let result = catch_unwind(AssertUnwindSafe(work));
-    *rng = CHANCE.take();
+    *rng = CRASH_RNG.take();
     match result {
         Ok(()) => true,
         Err(panic) if panic.is::<Crash>() => false,
@@ -59,9 +59,9 @@ pub(super) fn run_with_crashes(rng: &mut Option<Chance>, work: impl FnOnce()) ->
 
 /// Runs `work` with [`may_crash`] disabled.
 pub(super) fn without_crashes<T>(work: impl FnOnce() -> T) -> T {
-    let rng = CHANCE.take();
+    let rng = CRASH_RNG.take();
     let result = work();
-    CHANCE.set(rng);
+    CRASH_RNG.set(rng);
     result
 }
 

@@ -37,8 +37,8 @@ impl Minimal {
 pub fn replay(algorithm: &str, seed: u64, settings: &Settings) -> String {
     let defaults = Settings::default();
     let mut command = format!("cargo xtask sim --algorithm {algorithm} --seed {seed}");
-    if let Some(nodes) = settings.nodes {
-        command.push_str(&format!(" --nodes {nodes}"));
+    if let Some(node_count) = settings.nodes {
+        command.push_str(&format!(" --nodes {node_count}"));
     }
     if settings.operations != defaults.operations {
         command.push_str(&format!(" --operations {}", settings.operations));
@@ -141,26 +141,26 @@ impl Shrinker {
     fn shrink_operations(&mut self, rerun: &dyn Fn(&Settings) -> Outcome) {
         let (mut low, mut high) = (0, self.settings.operations);
         while low + 1 < high {
-            let operations = low + (high - low) / 2;
+            let operation_count = low + (high - low) / 2;
             if self.try_smaller(
                 Settings {
-                    operations,
+                    operations: operation_count,
                     ..self.settings.clone()
                 },
                 rerun,
             ) {
-                high = operations;
+                high = operation_count;
             } else {
-                low = operations;
+                low = operation_count;
             }
         }
     }
 
     fn shrink_nodes(&mut self, rerun: &dyn Fn(&Settings) -> Outcome) {
-        for nodes in 2..self.outcome.nodes {
+        for node_count in 2..self.outcome.nodes {
             if self.try_smaller(
                 Settings {
-                    nodes: Some(nodes),
+                    nodes: Some(node_count),
                     ..self.settings.clone()
                 },
                 rerun,

@@ -45,9 +45,9 @@ pub struct NetworkConfig {
 impl NetworkConfig {
     /// A constant delay without faults.
     #[must_use]
-    pub const fn constant(delay: u64) -> Self {
+    pub const fn constant(delay_nanos: u64) -> Self {
         Self {
-            least: delay,
+            least: delay_nanos,
             jitter: 0,
             tailed: false,
             ordered: true,
@@ -136,11 +136,11 @@ impl Network {
         }
     }
 
-    /// Opens every link among `core` and protects it from network faults.
-    pub(crate) fn protect(&mut self, core: &[usize]) {
-        for &from in core {
+    /// Opens every link among `core_nodes` and protects it from network faults.
+    pub(crate) fn protect(&mut self, core_nodes: &[usize]) {
+        for &from in core_nodes {
             self.is_protected[from] = true;
-            for &to in core {
+            for &to in core_nodes {
                 let link = &mut self.links[from * self.node_count + to];
                 let extra_delay = link.extra_delay;
                 *link = Link {
@@ -167,15 +167,16 @@ impl Network {
         let config = &self.config;
         let is_protected = self.is_protected[from] && self.is_protected[to];
         // One random value decides all faults, using 16 bits for each.
-        let bits = if is_protected {
+        let fault_bits = if is_protected {
             u64::MAX
         } else {
             self.rng.bits()
         };
-        let hit = |rate: Rate, lane: u32| {
-            rate.0 > 0 && ((bits >> (16 * lane)) & 0xffff) * 1_000_000 < u64::from(rate.0) << 16
+        let is_hit = |rate: Rate, lane: u32| {
+            rate.0 > 0
+                && ((fault_bits >> (16 * lane)) & 0xffff) * 1_000_000 < u64::from(rate.0) << 16
         };
-        if hit(config.drop, 0) && config.only.is_none_or(|only_kind| only_kind == kind) {
+        if is_hit(config.drop, 0) && config.only.is_none_or(|only_kind| only_kind == kind) {
             self.fault_counts.dropped += 1;
             return Delivery::default();
         }
@@ -192,14 +193,14 @@ impl Network {
             self.fault_counts.delayed += 1;
             arrives_at = arrives_at.max(link.clogged_until);
         }
-        if hit(config.reorder, 1) {
+        if is_hit(config.reorder, 1) {
             self.fault_counts.reordered += 1;
             arrives_at += self.rng.exponential(4 * (config.least + config.jitter));
         } else if config.ordered {
             arrives_at = arrives_at.max(link.last_arrival_at);
             link.last_arrival_at = arrives_at;
         }
-        let duplicate_at = hit(config.dup, 2).then(|| {
+        let duplicate_at = is_hit(config.dup, 2).then(|| {
             self.fault_counts.duplicated += 1;
             arrives_at + self.rng.exponential(config.echo)
         });
@@ -247,9 +248,9 @@ mod tests {
 
     #[test]
     fn the_drop_rate_applies_only_to_its_kind_and_to_unprotected_links() {
-        let drop = Rate(250_000);
+        let drop_rate = Rate(250_000);
         let mut network = network(NetworkConfig {
-            drop,
+            drop: drop_rate,
             only: Some("X"),
             ..NetworkConfig::constant(7)
         });

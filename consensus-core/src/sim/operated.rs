@@ -15,13 +15,16 @@ use core::time::Duration;
 
 const NANOS_PER_MS: u64 = 1_000_000;
 /// The longest mean interval between operations, over all clients.
-const OPERATION_INTERVAL_MAX: u64 = 60 * NANOS_PER_MS;
+const OPERATION_INTERVAL_NANOS_MAX: u64 = 60 * NANOS_PER_MS;
 
 /// The operator keeps nodes down, so a seed with many faults may serve few clients. Its safety phase
 /// ends when the operations would have been served at the slowest pace.
 pub(super) fn shorten_safety_phase(settings: &Settings) -> Settings {
-    let workload_duration =
-        Duration::from_nanos(settings.operations.saturating_mul(OPERATION_INTERVAL_MAX));
+    let workload_duration = Duration::from_nanos(
+        settings
+            .operations
+            .saturating_mul(OPERATION_INTERVAL_NANOS_MAX),
+    );
     Settings {
         safety: settings
             .safety
@@ -100,14 +103,14 @@ impl OperatorConfig {
             plan,
             self.allowed_actions.mixes_procedures.then_some(&mut rng),
         )?;
-        let bootstrap = match rng.below(3) {
+        let bootstrap_disks = match rng.below(3) {
             // Without rosters, a node cannot tell its peers that its disk is blank.
             _ if !world.has_rosters => BootstrapDisks::Recorded,
             0 => BootstrapDisks::Recorded,
             1 => BootstrapDisks::Learned,
             _ => BootstrapDisks::Unknown,
         };
-        let mut identities = Identities::new(bootstrap, self.driver_bug);
+        let mut identities = Identities::new(bootstrap_disks, self.driver_bug);
         let is_initial: Vec<_> = world
             .members
             .iter()
@@ -132,7 +135,7 @@ impl OperatorConfig {
         let mut rng = Chance::new(seed, purpose::OPERATED_PACE);
         if self.allowed_actions.mixes_procedures {
             clients.think_time =
-                clients.count as u64 * rng.within(10 * NANOS_PER_MS..=OPERATION_INTERVAL_MAX);
+                clients.count as u64 * rng.within(10 * NANOS_PER_MS..=OPERATION_INTERVAL_NANOS_MAX);
         }
     }
 }

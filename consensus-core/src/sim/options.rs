@@ -125,8 +125,8 @@ impl<'a, A: Algorithm> RunOptions<'a, A> {
     ///
     /// The [operations](Settings::operations) are divided among the groups, and each history is
     /// checked separately. A violation names its group.
-    pub fn with_groups(mut self, groups: u16) -> Self {
-        self.groups = Some(groups);
+    pub fn with_groups(mut self, group_count: u16) -> Self {
+        self.groups = Some(group_count);
         self
     }
 
@@ -181,7 +181,7 @@ pub fn simulate<A: Algorithm>(seed: u64, options: RunOptions<'_, A>) -> RunRepor
     (subject.enable_quiescence, subject.before_start) = (options.quiescence, options.prepare);
     subject.watch = options.watch;
     let (subject, operator_config) = (&mut subject, operator_config.as_ref());
-    let (outcome, operated) = match (conflict, options.groups) {
+    let (outcome, operator_counts) = match (conflict, options.groups) {
         (Some(conflict), _) => configuration_failure(
             Outcome {
                 seed,
@@ -189,8 +189,13 @@ pub fn simulate<A: Algorithm>(seed: u64, options: RunOptions<'_, A>) -> RunRepor
             },
             &conflict,
         ),
-        (None, Some(groups)) => run_hosts(seed, &settings, groups, subject, operator_config),
+        (None, Some(group_count)) => {
+            run_hosts(seed, &settings, group_count, subject, operator_config)
+        }
         (None, None) => run_subject(seed, &settings, subject, options.workload, operator_config),
     };
-    RunReport { outcome, operated }
+    RunReport {
+        outcome,
+        operated: operator_counts,
+    }
 }

@@ -174,11 +174,13 @@ impl<'a> PhaseRunner<'a> {
             self.set_deadline(self.faults.min_linger, 1);
             self.run_until(Phase::Liveness)?;
         }
-        let core = match self.operator {
-            Some(_) => choose_core(seed, self.intact_nodes(), &|core| self.has_quorums(core)),
+        let core_nodes = match self.operator {
+            Some(_) => choose_core(seed, self.intact_nodes(), &|core_nodes| {
+                self.has_quorums(core_nodes)
+            }),
             None => self.draw_core(seed),
         };
-        self.begin_liveness(core, settings)?;
+        self.begin_liveness(core_nodes, settings)?;
         self.run_until(Phase::Finished)?;
         self.check_run(settings)
     }
@@ -207,16 +209,16 @@ impl<'a> PhaseRunner<'a> {
         Ok(())
     }
 
-    /// Heals the nodes of `core`.
+    /// Heals the nodes of `core_nodes`.
     pub(super) fn begin_liveness(
         &mut self,
-        core: Vec<usize>,
+        core_nodes: Vec<usize>,
         settings: &Settings,
     ) -> Result<(), Violation> {
         self.phase = Phase::Liveness;
         match self.operator {
-            Some(_) => self.heal_only(core)?,
-            None => self.heal(core)?,
+            Some(_) => self.heal_only(core_nodes)?,
+            None => self.heal(core_nodes)?,
         }
         self.set_deadline(settings.liveness, 2);
         Ok(())
@@ -238,22 +240,22 @@ impl<'a> PhaseRunner<'a> {
                 .permanent_refusal
                 .map_or_else(liveness_violation, permanent_rejection));
         }
-        let mut checks = self.workload.judge()?;
-        checks.extend(self.check_members()?);
+        let mut check_counts = self.workload.judge()?;
+        check_counts.extend(self.check_members()?);
         if self.has_sessions {
-            checks.push(("answers", self.check_responses()?));
+            check_counts.push(("answers", self.check_responses()?));
         }
         if let Some(guarantees) = &self.world.guarantees {
-            checks.extend(guarantees.verdict()?);
+            check_counts.extend(guarantees.verdict()?);
         }
-        checks.push((
+        check_counts.push((
             "liveness",
             self.clients
                 .iter()
                 .map(|client| client.completed_operations)
                 .sum(),
         ));
-        Ok(checks)
+        Ok(check_counts)
     }
 
     fn set_deadline(&mut self, delay: Duration, deadline_id: u32) {
@@ -274,8 +276,8 @@ impl<'a> PhaseRunner<'a> {
 
     /// Handles the result of a step of the world.
     pub(super) fn handle_step(&mut self, step: Step) -> Result<(), Violation> {
-        if let Step::Called(word) = step {
-            self.on_callback(Callback::decode(word))?;
+        if let Step::Called(encoded_callback) = step {
+            self.on_callback(Callback::decode(encoded_callback))?;
         }
         self.react()
     }
@@ -334,28 +336,28 @@ impl<'a> PhaseRunner<'a> {
     pub(super) fn draw_core(&self, seed: u64) -> Vec<usize> {
         let mut rng = Chance::new(seed, purpose::CORE);
         let (core_size_min, mut intact_nodes) = (self.core_size_min, self.intact_nodes());
-        let size = if rng.one_in(1, 2) {
+        let core_size = if rng.one_in(1, 2) {
             core_size_min
         } else {
             intact_nodes.len()
         };
-        while intact_nodes.len() > size.max(core_size_min) {
+        while intact_nodes.len() > core_size.max(core_size_min) {
             intact_nodes.swap_remove(rng.below(intact_nodes.len() as u64) as usize);
         }
         intact_nodes.sort_unstable();
         intact_nodes
     }
 
-    /// Heals `core`, and leaves all other faults in place forever.
-    fn heal(&mut self, core: Vec<usize>) -> Result<(), Violation> {
-        let names: Vec<_> = core
+    /// Heals `core_nodes`, and leaves all other faults in place forever.
+    fn heal(&mut self, core_nodes: Vec<usize>) -> Result<(), Violation> {
+        let node_names: Vec<_> = core_nodes
             .iter()
             .map(|node_index| super::trace::name(self.world.nodes[*node_index].id))
             .collect();
         self.world.trace_event(None, || {
-            super::trace::What::Note(format!("liveness: {} are healed", names.join(" ")))
+            super::trace::What::Note(format!("liveness: {} are healed", node_names.join(" ")))
         });
-        self.core = core;
+        self.core = core_nodes;
         self.faults.freeze(&mut *self.world, &self.core)?;
         for client in 0..self.clients.len() {
             self.clients[client].node_index = self.pick_node();
@@ -369,12 +371,12 @@ impl<'a> PhaseRunner<'a> {
     /// Checks that no node left a call without a response while it completed a later one. Returns
     /// the number of calls.
     fn check_responses(&self) -> Result<u64, Violation> {
-        let mut unanswered = self
+        let mut unanswered_calls = self
             .received_calls
             .iter()
             .filter(|call| call.response.is_none());
-        let overtaken = unanswered.find_map(|call| Some((call, call.overtaken_by?)));
-        if let Some((call, later_call)) = overtaken {
+        let overtaken_call = unanswered_calls.find_map(|call| Some((call, call.overtaken_by?)));
+        if let Some((call, later_call)) = overtaken_call {
             let detail = format!(
                 "node {} never responded to call {} of client {}, but executed the later call {} of client {}",
                 call.node_index + 1,
@@ -408,7 +410,7 @@ impl<'a> PhaseRunner<'a> {
         self.received_calls[position].overtaken_by = later_call.map(|later_call| later_call.id);
     }
 
-    fn liveness_violation(&self, limit: Duration) -> Violation {
+    fn liveness_violation(&self, time_limit: Duration) -> Violation {
         let waiting_clients = self
             .clients
             .iter()
@@ -423,14 +425,14 @@ impl<'a> PhaseRunner<'a> {
                 )
             })
             .collect();
-        let core: Vec<_> = self
+        let core_names: Vec<_> = self
             .core
             .iter()
             .map(|node_index| format!("{}", node_index + 1))
             .collect();
         let detail = format!(
-            "the healed core of nodes {} did not complete its operations within {limit:?}: {} (each client needs {REQUIRED_OPERATIONS}), {} closing operations are left",
-            core.join(", "),
+            "the healed core of nodes {} did not complete its operations within {time_limit:?}: {} (each client needs {REQUIRED_OPERATIONS}), {} closing operations are left",
+            core_names.join(", "),
             if waiting_clients.is_empty() {
                 String::from("all clients are served")
             } else {

@@ -72,8 +72,8 @@ impl<A: Protocol> Outlet<A::Message, A::Event> for Output<A> {
         self.messages.push((to, message, None));
     }
     #[inline]
-    fn early_message(&mut self, to: NodeId, message: A::Message, justification: Early) {
-        self.messages.push((to, message, Some(justification)));
+    fn early_message(&mut self, to: NodeId, message: A::Message, early_reason: Early) {
+        self.messages.push((to, message, Some(early_reason)));
     }
     #[inline]
     fn event(&mut self, event: A::Event) {
@@ -115,25 +115,26 @@ impl Clock {
 
     #[inline]
     pub(crate) fn read(&self, world_now: u64) -> Time {
-        let elapsed = world_now - self.world_base;
+        let elapsed_nanos = world_now - self.world_base;
         if self.rate == Self::NORMAL_RATE {
-            return Time::from_nanos(self.local_base + elapsed);
+            return Time::from_nanos(self.local_base + elapsed_nanos);
         }
-        let elapsed = u128::from(elapsed) * u128::from(self.rate) / u128::from(Self::NORMAL_RATE);
-        Time::from_nanos(self.local_base + elapsed as u64)
+        let elapsed_nanos =
+            u128::from(elapsed_nanos) * u128::from(self.rate) / u128::from(Self::NORMAL_RATE);
+        Time::from_nanos(self.local_base + elapsed_nanos as u64)
     }
 
     /// The world's time when this clock shows `local_time`, or just after.
     #[inline]
     pub(crate) fn world_time(&self, local_time: Time) -> u64 {
-        let remaining = local_time.as_nanos().saturating_sub(self.local_base);
+        let remaining_nanos = local_time.as_nanos().saturating_sub(self.local_base);
         if self.rate == Self::NORMAL_RATE {
-            return self.world_base.saturating_add(remaining);
+            return self.world_base.saturating_add(remaining_nanos);
         }
-        let remaining =
-            (u128::from(remaining) * u128::from(Self::NORMAL_RATE)).div_ceil(u128::from(self.rate));
+        let remaining_nanos = (u128::from(remaining_nanos) * u128::from(Self::NORMAL_RATE))
+            .div_ceil(u128::from(self.rate));
         self.world_base
-            .saturating_add(u64::try_from(remaining).unwrap_or(u64::MAX))
+            .saturating_add(u64::try_from(remaining_nanos).unwrap_or(u64::MAX))
     }
 
     /// Its rate, in millionths.
@@ -216,11 +217,12 @@ mod tests {
             let mut clock = Clock::starting_at(1_000);
             clock.set_rate(5_000, rate);
             assert_eq!(clock.read(5_000), Time::from_nanos(4_000));
-            for local in [4_000, 4_001, 5_123, 1_000_000] {
-                let global_time = clock.world_time(Time::from_nanos(local));
-                assert!(clock.read(global_time) >= Time::from_nanos(local));
+            for local_nanos in [4_000, 4_001, 5_123, 1_000_000] {
+                let global_time = clock.world_time(Time::from_nanos(local_nanos));
+                assert!(clock.read(global_time) >= Time::from_nanos(local_nanos));
                 assert!(
-                    global_time == 5_000 || clock.read(global_time - 1) < Time::from_nanos(local)
+                    global_time == 5_000
+                        || clock.read(global_time - 1) < Time::from_nanos(local_nanos)
                 );
             }
         }

@@ -131,7 +131,7 @@ pub(super) fn run_subject(
         ..Outcome::default()
     };
     let (initial_members, members) = match first_nodes(initial_count)
-        .and_then(|initial| Ok((initial, first_nodes(node_count)?)))
+        .and_then(|initial_members| Ok((initial_members, first_nodes(node_count)?)))
     {
         Ok(member_sets) => member_sets,
         Err(e) => return configuration_failure(outcome, &e),
@@ -235,9 +235,9 @@ pub(super) fn set_up<'a>(
     Ok((world, Some(operator)))
 }
 
-/// The nodes 1 to `count`.
-pub(super) fn first_nodes(count: usize) -> Result<Members, QuorumError> {
-    Members::new((1..=count as u16).map(NodeId))
+/// The nodes 1 to `node_count`.
+pub(super) fn first_nodes(node_count: usize) -> Result<Members, QuorumError> {
+    Members::new((1..=node_count as u16).map(NodeId))
 }
 
 pub(super) fn draw_node_count(shape_rng: &mut Chance, settings: &Settings) -> usize {
@@ -270,9 +270,13 @@ pub(super) fn draw_clients(shape_rng: &mut Chance) -> ClientConfig {
 }
 
 /// The text of [`Outcome::drawn`].
-pub(super) fn describe_config(options: &str, world: &WorldConfig, faults: &Faults) -> String {
+pub(super) fn describe_config(
+    options: &str,
+    world_config: &WorldConfig,
+    faults: &Faults,
+) -> String {
     format!(
-        "{options} {world:?}{FAULTS_LABEL}{:?}",
+        "{options} {world_config:?}{FAULTS_LABEL}{:?}",
         faults.enabled_kinds()
     )
 }
@@ -317,8 +321,8 @@ impl Outcome {
     pub(super) fn drawn_faults(&self) -> Option<Vec<FaultKind>> {
         // Parsed from text, because a new field would break code that lists all fields of this
         // type.
-        let (_, list) = self.drawn.rsplit_once(FAULTS_LABEL)?;
-        let fault_names: Vec<&str> = list.trim_matches(['[', ']']).split(", ").collect();
+        let (_, fault_list) = self.drawn.rsplit_once(FAULTS_LABEL)?;
+        let fault_names: Vec<&str> = fault_list.trim_matches(['[', ']']).split(", ").collect();
         let is_drawn = |kind: &&FaultKind| fault_names.contains(&&*format!("{kind:?}"));
         Some(KINDS.iter().filter(is_drawn).copied().collect())
     }
@@ -350,15 +354,15 @@ pub(super) fn draw_world(shape_rng: &mut Chance) -> WorldConfig {
     let mut log_uniform = |min: u64, max: u64| {
         // Roughly log-uniform, so that small values are as likely as large ones.
         let doublings = (max / min.max(1)).max(1).ilog2();
-        let high = min << shape_rng.below(u64::from(doublings) + 1);
-        shape_rng.within(min..=high.max(min))
+        let upper_bound = min << shape_rng.below(u64::from(doublings) + 1);
+        shape_rng.within(min..=upper_bound.max(min))
     };
     let min_latency = log_uniform(20_000, 4 * NANOS_PER_MS);
     let jitter = log_uniform(10_000, 8 * NANOS_PER_MS);
-    let sync_least = log_uniform(10_000, 4 * NANOS_PER_MS);
+    let sync_latency_min = log_uniform(10_000, 4 * NANOS_PER_MS);
     let sync_jitter = log_uniform(10_000, 4 * NANOS_PER_MS);
     let sync_depth = log_uniform(1, 4) as u32;
-    let segment = log_uniform(1, 32);
+    let segment_records = log_uniform(1, 32);
     WorldConfig {
         weather: NetworkConfig {
             least: min_latency,
@@ -372,7 +376,7 @@ pub(super) fn draw_world(shape_rng: &mut Chance) -> WorldConfig {
             reorder: Rate(0),
             slower: 1,
         },
-        sync_least,
+        sync_least: sync_latency_min,
         sync_jitter,
         sync_depth,
         gather: if shape_rng.one_in(1, 2) {
@@ -380,7 +384,7 @@ pub(super) fn draw_world(shape_rng: &mut Chance) -> WorldConfig {
         } else {
             0
         },
-        segment,
+        segment: segment_records,
         reclaim: if shape_rng.one_in(1, 2) {
             4 << shape_rng.below(6)
         } else {

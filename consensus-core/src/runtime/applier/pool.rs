@@ -64,10 +64,12 @@ struct Queue {
 impl Pool {
     /// The pool of the current runtime.
     pub(in crate::runtime) fn current() -> Arc<Self> {
-        let id = Handle::current().id();
+        let runtime_id = Handle::current().id();
         let mut pools = lock(&POOLS);
         pools.retain(|(_, pool)| pool.strong_count() > 0);
-        let mut runtime_pools = pools.iter().filter(|(other, _)| *other == id);
+        let mut runtime_pools = pools
+            .iter()
+            .filter(|(pool_runtime_id, _)| *pool_runtime_id == runtime_id);
         if let Some(pool) = runtime_pools.find_map(|(_, pool)| pool.upgrade()) {
             return pool;
         }
@@ -78,7 +80,7 @@ impl Pool {
             dispatcher,
             jobs_in_flight: AtomicUsize::new(0),
         });
-        pools.push((id, Arc::downgrade(&pool)));
+        pools.push((runtime_id, Arc::downgrade(&pool)));
         pool
     }
 

@@ -28,8 +28,9 @@ const BACKLOG_BYTES_PER_EVENT: u64 = 4 << 10;
 
 /// Whether a service is so far behind that its node must apply backpressure. Unhandled events stay
 /// in memory, and a few large commands use as much as many small ones, so bytes are limited too.
-const fn is_behind(events: usize, bytes: u64, events_limit: usize) -> bool {
-    events > events_limit || bytes > (events_limit as u64).saturating_mul(BACKLOG_BYTES_PER_EVENT)
+const fn is_behind(event_count: usize, bytes: u64, events_limit: usize) -> bool {
+    event_count > events_limit
+        || bytes > (events_limit as u64).saturating_mul(BACKLOG_BYTES_PER_EVENT)
 }
 
 /// A service with a backlog yields to the tasks that it has woken, but at most this often, because
@@ -129,9 +130,9 @@ impl<A: Algorithm> ServiceChannel<A> {
         self.pending_events.fetch_add(new_events.len(), SeqCst);
         {
             let mut queue = lock(&self.events);
-            let bytes = log_bytes - mem::replace(&mut queue.log_bytes, log_bytes);
-            self.pending_bytes.fetch_add(bytes, SeqCst);
-            queue.bytes += bytes;
+            let new_bytes = log_bytes - mem::replace(&mut queue.log_bytes, log_bytes);
+            self.pending_bytes.fetch_add(new_bytes, SeqCst);
+            queue.bytes += new_bytes;
             if is_urgent {
                 queue.first_urgent_at.get_or_insert(now);
             }
@@ -152,17 +153,17 @@ impl<A: Algorithm> ServiceChannel<A> {
         self.exceeds_limits(events.load(SeqCst), bytes.load(SeqCst), events_limit)
     }
 
-    fn exceeds_limits(&self, events: usize, bytes: u64, events_limit: usize) -> bool {
-        is_behind(events, bytes, events_limit) || bytes > self.bytes_max.load(SeqCst)
+    fn exceeds_limits(&self, event_count: usize, bytes: u64, events_limit: usize) -> bool {
+        is_behind(event_count, bytes, events_limit) || bytes > self.bytes_max.load(SeqCst)
     }
 
     /// For the pump: limits the bytes of log that may be queued.
-    pub(in crate::runtime) fn set_bytes_max(&self, bytes: u64) {
-        if self.bytes_max.load(SeqCst) == bytes {
+    pub(in crate::runtime) fn set_bytes_max(&self, bytes_max: u64) {
+        if self.bytes_max.load(SeqCst) == bytes_max {
             return;
         }
-        self.bytes_max.store(bytes, SeqCst);
-        if self.pending_bytes.load(SeqCst) > bytes {
+        self.bytes_max.store(bytes_max, SeqCst);
+        if self.pending_bytes.load(SeqCst) > bytes_max {
             // The queue may hold only events that can wait, for which the service was not woken.
             self.needs_wakeup.store(true, SeqCst);
             self.service_wakeups.notify();
@@ -203,10 +204,10 @@ impl<A: Algorithm> ServiceChannel<A> {
         (queue.first_urgent_at.take(), mem::take(&mut queue.bytes))
     }
 
-    /// For the service: reports that `events` events, corresponding to `bytes` of log, have been
+    /// For the service: reports that `event_count` events, corresponding to `bytes` of log, have been
     /// handled.
-    fn mark_handled(&self, events: usize, bytes: u64, events_limit: usize) {
-        let events_before = self.pending_events.fetch_sub(events, SeqCst);
+    fn mark_handled(&self, event_count: usize, bytes: u64, events_limit: usize) {
+        let events_before = self.pending_events.fetch_sub(event_count, SeqCst);
         let bytes_before = self.pending_bytes.fetch_sub(bytes, SeqCst);
         if self.exceeds_limits(events_before, bytes_before, events_limit) {
             // The pump may have stopped reading because this queue was too long.
@@ -236,7 +237,7 @@ pub(in crate::runtime) async fn run<A: Algorithm>(
     // Notifies the pump even if the service panics.
     let _exit_guard = ExitGuard(&channel);
     let mut events = Vec::new();
-    let mut next_yield = Time::default();
+    let mut next_yield_at = Time::default();
     loop {
         if channel.stopping.load(SeqCst) {
             return;
@@ -249,9 +250,9 @@ pub(in crate::runtime) async fn run<A: Algorithm>(
         if did_work {
             let has_more = channel.pending_events.load(SeqCst) > 0;
             let now = has_more.then(|| runner.clock.now());
-            match now.filter(|now| *now >= next_yield) {
+            match now.filter(|now| *now >= next_yield_at) {
                 Some(now) => {
-                    next_yield = now + YIELD_INTERVAL;
+                    next_yield_at = now + YIELD_INTERVAL;
                     yield_to_woken_tasks().await;
                 }
                 None => tokio::task::consume_budget().await,
@@ -378,10 +379,10 @@ where
     };
     let result = tokio::select! {
         biased;
-        worked = &mut result_rx => worked,
+        job_result = &mut result_rx => job_result,
         () = channel.stop_signal.notified() => {
-            let left = lock(&pending_runner).take();
-            if left.is_some() {
+            let unstarted_runner = lock(&pending_runner).take();
+            if unstarted_runner.is_some() {
                 return None;
             }
             result_rx.await
@@ -429,21 +430,21 @@ fn run_batch<A: Algorithm>(
     events: &mut Vec<A::Event>,
     events_limit: usize,
 ) -> bool {
-    let (first_urgent_at, bytes) = channel.take_events(events);
+    let (first_urgent_at, batch_bytes) = channel.take_events(events);
     let has_calls = runner.take_calls();
     let now = runner.clock.now();
     let is_wake_due = runner.next_wake().is_some_and(|deadline| deadline <= now);
     if events.is_empty() && !has_calls && !is_wake_due {
         return false;
     }
-    let count = events.len();
+    let event_count = events.len();
     channel
         .batch_started_ns
         .store(now.as_nanos().max(1), SeqCst);
     // A batch of large commands may take seconds, while the group's writes may be waiting for this
     // node. Report progress after each event, so that the pump resumes reading as soon as there is
     // space.
-    let bytes_per_event = bytes / count.max(1) as u64;
+    let bytes_per_event = batch_bytes / event_count.max(1) as u64;
     let started_count = Cell::new(0_usize);
     runner.handle_events(now, events, || {
         if bytes_per_event > BACKLOG_BYTES_PER_EVENT
@@ -471,10 +472,10 @@ fn run_batch<A: Algorithm>(
             .apply_ns
             .add_duration(runner.clock.now().since(first_urgent_at));
     }
-    if count > 0 {
+    if event_count > 0 {
         let reported_count = started_count.get().saturating_sub(1);
-        let bytes_left = bytes - bytes_per_event * reported_count as u64;
-        channel.mark_handled(count - reported_count, bytes_left, events_limit);
+        let bytes_left = batch_bytes - bytes_per_event * reported_count as u64;
+        channel.mark_handled(event_count - reported_count, bytes_left, events_limit);
     }
     true
 }

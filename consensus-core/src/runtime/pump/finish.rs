@@ -105,11 +105,13 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if !self.effects.has_records() {
             return;
         }
-        let (last, forced, records) = self.effects.take_records();
-        let first = Lsn(last.0 + 1 - records.len() as u64);
+        let (last_lsn, is_forced, records) = self.effects.take_records();
+        let first_lsn = Lsn(last_lsn.0 + 1 - records.len() as u64);
         let is_persistent = self.record_writer.disk.keeps();
-        let (mut append, mut splices) =
-            (self.record_writer.begin_append(first), Splices::default());
+        let (mut append, mut splices) = (
+            self.record_writer.begin_append(first_lsn),
+            Splices::default(),
+        );
         self.counters.records.add(records.len() as u64);
         for record in records {
             if append.bytes.len() + splices.bytes() > APPEND_BYTES {
@@ -127,10 +129,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 .push(end.expect("a record is shorter than 2 GiB"));
         }
         // Only the last append is forced. The earlier ones are written and synced no later than it.
-        append.forced = forced;
-        if forced {
+        append.forced = is_forced;
+        if is_forced {
             self.counters.forced_writes.add(1);
-            self.record_writer.in_flight.push_back((last, now));
+            self.record_writer.in_flight.push_back((last_lsn, now));
         }
         self.record_writer.append(append, splices);
         self.counters
@@ -163,12 +165,12 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 }
             }
             ServicePlacement::OwnTask(channel, _) => {
-                let limit = self.options.events_waiting;
+                let events_limit = self.options.events_waiting;
                 channel.queue_events(
                     now,
                     self.record_writer.submitted_bytes + self.entry_reader.bytes_read,
                     events,
-                    limit,
+                    events_limit,
                 );
             }
         }
@@ -190,8 +192,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             counters.waits.disk_write_since.set(Some(*started_at));
             counters.waits.disk_lsn.set(lsn.0);
         }
-        let backlog = self.record_writer.disk.backlog() as u64;
-        counters.disk_backlog.set(backlog);
+        let backlog_bytes = self.record_writer.disk.backlog() as u64;
+        counters.disk_backlog.set(backlog_bytes);
         if let ServicePlacement::OwnTask(channel, _) = &self.application {
             let pending_events = channel.pending_events.load(SeqCst) as u64;
             counters.events_waiting.set(pending_events);

@@ -23,8 +23,8 @@ impl Disk for StalledDisk {
     }
 }
 
-fn append_of(group: u32, first: u64, bytes: usize) -> Append {
-    let mut append = Append::new(GroupId(group), Lsn(first));
+fn append_of(group: u32, first_lsn: u64, bytes: usize) -> Append {
+    let mut append = Append::new(GroupId(group), Lsn(first_lsn));
     append.push(|out| out.resize(bytes, 7));
     append
 }

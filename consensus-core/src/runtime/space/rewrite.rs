@@ -44,8 +44,8 @@ pub(in crate::runtime) struct RewriteSchedule {
 impl RewriteSchedule {
     /// The space for a copy of the log, to which `backlog_bytes` are about to be added.
     pub(super) fn claim(&mut self, log_usage: LogUsage, backlog_bytes: u64) -> Claim {
-        let previously_deleted = mem::replace(&mut self.deleted_bytes, log_usage.deleted);
-        let freed_bytes = log_usage.deleted.saturating_sub(previously_deleted);
+        let previous_deleted_bytes = mem::replace(&mut self.deleted_bytes, log_usage.deleted);
+        let freed_bytes = log_usage.deleted.saturating_sub(previous_deleted_bytes);
         self.duplicate_bytes = self.duplicate_bytes.saturating_sub(freed_bytes);
         // Neither a copy nor its original is copied again, so a pass leaves the headroom unchanged.
         let uncopied_bytes =
@@ -80,8 +80,8 @@ impl RewriteSchedule {
         let growth_bytes = log_usage
             .allocated
             .saturating_sub(self.compacted_bytes.max(log_usage.deleted));
-        let threshold = log_usage.segment_bytes.max(balance.headroom.max(0) as u64);
-        if (is_retry || growth_bytes > threshold)
+        let threshold_bytes = log_usage.segment_bytes.max(balance.headroom.max(0) as u64);
+        if (is_retry || growth_bytes > threshold_bytes)
             && last_lsn > self.compacted_lsn
             && self.pass.is_none()
             && !balance.is_filled_externally
@@ -100,13 +100,13 @@ impl RewriteSchedule {
         });
     }
 
-    /// The LSN to reclaim now, given the disk's `request`. A pass keeps its LSN to the end, because
+    /// The LSN to reclaim now, given the disk's `reclaim_request`. A pass keeps its LSN to the end, because
     /// a later one would include the copies.
-    fn next_step(&mut self, request: Option<Lsn>, last_lsn: Lsn) -> Option<Lsn> {
+    fn next_step(&mut self, reclaim_request: Option<Lsn>, last_lsn: Lsn) -> Option<Lsn> {
         // A nearly full disk repeats its request even if the log holds only live records.
         if self.pass.is_none()
             && last_lsn > self.compacted_lsn
-            && let Some(before) = request
+            && let Some(before) = reclaim_request
             && before > self.released_before
         {
             self.begin(before);
@@ -116,14 +116,14 @@ impl RewriteSchedule {
             .map(|pass| pass.before)
     }
 
-    /// Accounts for the copies that one step has written, and for the protocol's `release`.
-    fn on_step(&mut self, record_count: u64, bytes: u64, release: Option<Lsn>) {
+    /// Accounts for the copies that one step has written, and for the protocol's `release_before`.
+    fn on_step(&mut self, record_count: u64, bytes: u64, release_before: Option<Lsn>) {
         self.duplicate_bytes += bytes;
         self.compacted_bytes += bytes;
         self.copied_bytes += bytes;
         self.compacted_lsn.0 += record_count;
         if let Some(pass) = &mut self.pass {
-            pass.is_written = release >= Some(pass.before);
+            pass.is_written = release_before >= Some(pass.before);
         }
     }
 
@@ -149,15 +149,19 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             && !NodeBug::LateSnapshot.is_planted()
     }
 
-    /// Runs one step of the current pass, or of the pass that the disk asks for in `request`.
-    pub(in crate::runtime) fn continue_rewrite(&mut self, now: Time, request: Option<Lsn>) {
+    /// Runs one step of the current pass, or of the pass that the disk asks for in `reclaim_request`.
+    pub(in crate::runtime) fn continue_rewrite(&mut self, now: Time, reclaim_request: Option<Lsn>) {
         let last_lsn = self.effects.last();
-        let Some(before) = self.housekeeping.rewrites.next_step(request, last_lsn) else {
+        let Some(before) = self
+            .housekeeping
+            .rewrites
+            .next_step(reclaim_request, last_lsn)
+        else {
             return;
         };
-        let earlier_records = self.effects.records.len();
+        let earlier_record_count = self.effects.records.len();
         self.shorten_log(now, before);
-        let copies = &self.effects.records[earlier_records..];
+        let copies = &self.effects.records[earlier_record_count..];
         let (mut buffer, mut splices, mut bytes) = (Vec::new(), Splices::default(), 0);
         for record in copies {
             buffer.clear();
@@ -179,11 +183,15 @@ mod tests {
     const VOLUME_BYTES: u64 = 1_000;
 
     /// Checks a log with one record per byte. Returns the headroom and the LSN to reclaim.
-    fn check(schedule: &mut RewriteSchedule, allocated: u64, deleted: u64) -> (i64, Option<Lsn>) {
+    fn check_headroom(
+        schedule: &mut RewriteSchedule,
+        allocated_bytes: u64,
+        deleted_bytes: u64,
+    ) -> (i64, Option<Lsn>) {
         let log_usage = LogUsage {
             segment_bytes: 10,
-            allocated,
-            deleted,
+            allocated: allocated_bytes,
+            deleted: deleted_bytes,
         };
         let free_bytes = VOLUME_BYTES - log_usage.length();
         let headroom = free_bytes as i64 - schedule.claim(log_usage, 0).permanent_bytes as i64;
@@ -195,40 +203,43 @@ mod tests {
             retries: 0,
             group_count: 1,
         };
-        schedule.begin_if_due(Lsn(allocated), log_usage, balance, balance.is_paused);
-        (headroom, schedule.next_step(None, Lsn(allocated)))
+        schedule.begin_if_due(Lsn(allocated_bytes), log_usage, balance, balance.is_paused);
+        (headroom, schedule.next_step(None, Lsn(allocated_bytes)))
     }
 
     #[test]
     fn a_pass_begins_early_and_uses_its_own_claim() {
         let mut schedule = RewriteSchedule::default();
-        assert_eq!(check(&mut schedule, 300, 0), (400, None));
-        assert_eq!(check(&mut schedule, 350, 0), (300, Some(Lsn(351))));
+        assert_eq!(check_headroom(&mut schedule, 300, 0), (400, None));
+        assert_eq!(check_headroom(&mut schedule, 350, 0), (300, Some(Lsn(351))));
         schedule.on_step(100, 100, None);
-        assert_eq!(check(&mut schedule, 450, 0), (300, Some(Lsn(351))));
+        assert_eq!(check_headroom(&mut schedule, 450, 0), (300, Some(Lsn(351))));
         schedule.on_step(100, 100, Some(Lsn(351)));
         schedule.on_release(Lsn(351));
-        assert_eq!(check(&mut schedule, 550, 350), (600, None));
+        assert_eq!(check_headroom(&mut schedule, 550, 350), (600, None));
     }
 
     #[test]
     fn a_log_of_live_records_is_rewritten_only_once() {
         let mut schedule = RewriteSchedule::default();
-        assert_eq!(check(&mut schedule, 500, 0), (0, Some(Lsn(501))));
+        assert_eq!(check_headroom(&mut schedule, 500, 0), (0, Some(Lsn(501))));
         schedule.on_step(500, 500, Some(Lsn(501)));
         schedule.on_release(Lsn(501));
-        assert_eq!(check(&mut schedule, 1_000, 500), (0, None));
+        assert_eq!(check_headroom(&mut schedule, 1_000, 500), (0, None));
         assert_eq!(schedule.next_step(Some(Lsn(980)), Lsn(1_000)), None);
     }
 
     #[test]
     fn no_early_pass_begins_without_room_for_the_live_records() {
         let mut schedule = RewriteSchedule::default();
-        assert_eq!(check(&mut schedule, 400, 0).1, Some(Lsn(401)));
+        assert_eq!(check_headroom(&mut schedule, 400, 0).1, Some(Lsn(401)));
         schedule.on_step(300, 300, Some(Lsn(401)));
         schedule.on_release(Lsn(401));
-        assert_eq!(check(&mut schedule, 1_200, 400).1, None);
-        assert_eq!(check(&mut schedule, 1_200, 600).1, Some(Lsn(1_201)));
+        assert_eq!(check_headroom(&mut schedule, 1_200, 400).1, None);
+        assert_eq!(
+            check_headroom(&mut schedule, 1_200, 600).1,
+            Some(Lsn(1_201))
+        );
     }
 
     #[test]
@@ -236,9 +247,9 @@ mod tests {
         let mut schedule = RewriteSchedule::default();
         assert_eq!(schedule.next_step(Some(Lsn(80)), Lsn(100)), Some(Lsn(80)));
         schedule.on_step(50, 50, Some(Lsn(80)));
-        assert_eq!(check(&mut schedule, 500, 0).1, None);
+        assert_eq!(check_headroom(&mut schedule, 500, 0).1, None);
         schedule.on_release(Lsn(80));
         assert_eq!(schedule.next_step(Some(Lsn(80)), Lsn(500)), None);
-        assert_eq!(check(&mut schedule, 500, 70).1, Some(Lsn(501)));
+        assert_eq!(check_headroom(&mut schedule, 500, 70).1, Some(Lsn(501)));
     }
 }

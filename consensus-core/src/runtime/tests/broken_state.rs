@@ -95,8 +95,11 @@ async fn assert_no_snapshot_after_partial_apply(placement: Placement) {
     assert_eq!(call(&node, "a").await, Answer::Unknown);
     let error = node.wait().await.expect_err("the state is not what it was");
     assert!(matches!(error, NodeError::Apply { .. }), "{error}");
-    let text = error.to_string();
-    assert!(text.contains("if that is a full or failing disk"), "{text}");
+    let error_message = error.to_string();
+    assert!(
+        error_message.contains("if that is a full or failing disk"),
+        "{error_message}"
+    );
     assert_eq!(store.0.load(SeqCst), 0);
 }
 

@@ -37,7 +37,7 @@ impl Disk for DowngradeFlagDisk {
 
 #[tokio::test(start_paused = true)]
 async fn the_disk_forbids_downgrade_only_if_the_service_does() {
-    for forbids in [true, false] {
+    for service_forbids_downgrade in [true, false] {
         let parts = crate::runtime::parts::<Toy>(1, &Blocker::default(), &Options::default());
         let mut parts = parts.into_iter().next().expect("one node");
         let is_downgrade_forbidden = Arc::<AtomicBool>::default();
@@ -45,13 +45,16 @@ async fn the_disk_forbids_downgrade_only_if_the_service_does() {
         let node = start_on(
             parts,
             Box::new(Database {
-                forbids_downgrade: forbids,
+                forbids_downgrade: service_forbids_downgrade,
             }),
             None,
             &Default::default(),
         )
         .expect("starts");
-        assert_eq!(is_downgrade_forbidden.load(SeqCst), forbids);
+        assert_eq!(
+            is_downgrade_forbidden.load(SeqCst),
+            service_forbids_downgrade
+        );
         drop(node);
     }
 }

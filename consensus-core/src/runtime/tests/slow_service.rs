@@ -109,23 +109,23 @@ async fn a_caller_has_its_response_while_the_next_command_takes_long() {
 /// Waking a thread takes longer than a short command.
 #[test]
 fn a_service_is_not_woken_for_deferrable_events_unless_its_node_stops_reading() {
-    let limit = 2;
+    let events_limit = 2;
     let channel = || ServiceChannel::<Toy>::new(Arc::default(), Arc::default());
     let wakes_service = |channel: &ServiceChannel<Toy>, log_bytes, event| {
         channel.service_wakeups.prepare_wait();
-        channel.queue_events(Time::ZERO, log_bytes, &mut vec![event], limit);
+        channel.queue_events(Time::ZERO, log_bytes, &mut vec![event], events_limit);
         channel.service_wakeups.was_notified()
     };
-    let small_backlog = channel();
-    assert!(!wakes_service(&small_backlog, 10, DEFERRABLE_EVENT));
-    assert!(wakes_service(&small_backlog, 20, CallId(1)));
+    let small_backlog_channel = channel();
+    assert!(!wakes_service(&small_backlog_channel, 10, DEFERRABLE_EVENT));
+    assert!(wakes_service(&small_backlog_channel, 20, CallId(1)));
     assert!(
-        wakes_service(&small_backlog, 30, DEFERRABLE_EVENT),
+        wakes_service(&small_backlog_channel, 30, DEFERRABLE_EVENT),
         "more events than may wait"
     );
-    let large_backlog = channel();
+    let large_backlog_channel = channel();
     assert!(
-        wakes_service(&large_backlog, 1 << 20, DEFERRABLE_EVENT),
+        wakes_service(&large_backlog_channel, 1 << 20, DEFERRABLE_EVENT),
         "more bytes than may wait"
     );
 }

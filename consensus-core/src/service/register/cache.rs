@@ -89,7 +89,7 @@ impl Cache {
         &mut self,
         key: &Key,
         version: Version,
-        value: impl FnOnce() -> Bytes,
+        make_value: impl FnOnce() -> Bytes,
     ) {
         let position = self.positions.get(key);
         let position = position.unwrap_or_else(|| self.insert(key));
@@ -98,7 +98,7 @@ impl Cache {
             .as_ref()
             .is_none_or(|(cached_version, _)| *cached_version < version)
         {
-            *newest = Some((version, value()));
+            *newest = Some((version, make_value()));
             self.move_to_newest(position);
         }
     }
@@ -130,26 +130,30 @@ impl Cache {
     }
 
     fn evict_oldest(&mut self) -> usize {
-        let oldest = self.entries[SENTINEL].newer;
-        self.entries[oldest].newest = None;
-        let key = &self.entries[oldest].key;
+        let oldest_position = self.entries[SENTINEL].newer;
+        self.entries[oldest_position].newest = None;
+        let key = &self.entries[oldest_position].key;
         self.positions.remove(key);
-        let (word, bit) = self.filter_bit(key);
+        let (word_index, bit_mask) = self.filter_bit(key);
         self.evicted_filter.resize(self.keys_max, 0);
-        self.evicted_filter[word] |= bit;
-        oldest
+        self.evicted_filter[word_index] |= bit_mask;
+        oldest_position
     }
 
     fn move_to_newest(&mut self, position: usize) {
-        let Entry { older, newer, .. } = self.entries[position];
-        self.link(older, newer);
+        let Entry {
+            older: older_position,
+            newer: newer_position,
+            ..
+        } = self.entries[position];
+        self.link(older_position, newer_position);
         self.link(self.entries[SENTINEL].older, position);
         self.link(position, SENTINEL);
     }
 
-    fn link(&mut self, older: usize, newer: usize) {
-        self.entries[older].newer = newer;
-        self.entries[newer].older = older;
+    fn link(&mut self, older_position: usize, newer_position: usize) {
+        self.entries[older_position].newer = newer_position;
+        self.entries[newer_position].older = older_position;
     }
 
     fn may_be_evicted(&self, key: &Key) -> bool {

@@ -77,34 +77,36 @@ impl Envelope {
         value: Bytes,
         history_len: usize,
     ) -> Self {
-        let (mut earlier, mut since) = match previous_value.and_then(Self::try_decode) {
+        let (mut earlier_writes, mut complete_since) = match previous_value
+            .and_then(Self::try_decode)
+        {
             Some(Self::Write {
                 node: writer,
                 identity,
-                mut earlier,
-                since,
+                earlier: mut earlier_writes,
+                since: complete_since,
                 ..
             }) => {
                 if writer != node {
-                    earlier.insert(0, (version, (writer, identity)));
+                    earlier_writes.insert(0, (version, (writer, identity)));
                 }
-                (earlier, since)
+                (earlier_writes, complete_since)
             }
             // Before the first write, or after a value that this service did not propose.
             None if previous_value.is_some() || version == Version::ZERO => (Vec::new(), version),
             None => (Vec::new(), version.next()),
         };
-        earlier.retain(|(_, (proposer, _))| *proposer != node);
-        if earlier.len() > history_len {
-            since = since.max(earlier[history_len].0.next());
-            earlier.truncate(history_len);
+        earlier_writes.retain(|(_, (proposer, _))| *proposer != node);
+        if earlier_writes.len() > history_len {
+            complete_since = complete_since.max(earlier_writes[history_len].0.next());
+            earlier_writes.truncate(history_len);
         }
         Self::Write {
             node,
             identity,
             value,
-            earlier,
-            since,
+            earlier: earlier_writes,
+            since: complete_since,
         }
     }
 
@@ -138,32 +140,35 @@ impl Envelope {
         }
     }
 
-    /// Whether this write has the identity `call`.
-    fn has_identity(&self, call: Identity) -> bool {
+    /// Whether this write has the identity `call_identity`.
+    fn has_identity(&self, call_identity: Identity) -> bool {
         let Self::Write { identity, .. } = self;
-        *identity == call
+        *identity == call_identity
     }
 
-    /// Whether `chosen_value` is the write of `call`. Also compares the value, because some clients use
+    /// Whether `chosen_value` is the write of `call_identity`. Also compares the value, because some clients use
     /// the same identity for all their calls.
-    pub(super) fn is_write_of(chosen_value: &Bytes, (call, own_value): (Identity, &Bytes)) -> bool {
+    pub(super) fn is_write_of(
+        chosen_value: &Bytes,
+        (call_identity, own_value): (Identity, &Bytes),
+    ) -> bool {
         Self::try_decode(chosen_value).is_some_and(|envelope| {
             let Self::Write { value, .. } = &envelope;
-            envelope.has_identity(call) && value == own_value
+            envelope.has_identity(call_identity) && value == own_value
         })
     }
 
-    /// Determines from `newest_value`, the value of `version`, whether `call` was chosen for version
+    /// Determines from `newest_value`, the value of `version`, whether `call_identity` was chosen for version
     /// `proposed_version`. If `proposer` is given, only a proposal of that node counts, because some clients
     /// use the same identity for all their calls.
     pub(super) fn proposal_outcome(
         newest_value: &Bytes,
         version: Version,
         proposed_version: Version,
-        call: Identity,
+        call_identity: Identity,
         proposer: Option<NodeId>,
     ) -> ProposalOutcome {
-        let outcome_for = |node: NodeId, identity: Identity| match identity == call
+        let outcome_for = |node: NodeId, identity: Identity| match identity == call_identity
             && proposer.is_none_or(|proposer| proposer == node)
         {
             true => ProposalOutcome::Chosen,

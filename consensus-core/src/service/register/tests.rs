@@ -49,7 +49,7 @@ struct Fixture {
     call_count: u64,
 }
 
-fn fixture(node: u16) -> Fixture {
+fn new_fixture(node: u16) -> Fixture {
     fixture_with(node, Limits::default())
 }
 
@@ -69,12 +69,12 @@ fn put(value: &'static str) -> Operation {
     Operation::Put { key, value }
 }
 
-fn compare_and_set(expected: u64, value: &'static str) -> Operation {
+fn compare_and_set(expected_version: u64, value: &'static str) -> Operation {
     let (key, value) = (KEY, value.into());
-    let expected = Version(expected);
+    let expected_version = Version(expected_version);
     Operation::CompareAndSet {
         key,
-        expected,
+        expected: expected_version,
         value,
     }
 }
@@ -138,12 +138,12 @@ impl Fixture {
         });
     }
 
-    fn deliver_superseded(&mut self, token: Token, version: u64, offered: bool) {
+    fn deliver_superseded(&mut self, token: Token, version: u64, was_offered: bool) {
         self.deliver(Event::Superseded {
             token,
             instance: instance_at(version),
             by: Version(version + 1),
-            offered,
+            offered: was_offered,
         });
     }
 
@@ -190,174 +190,180 @@ fn rival_proposal(node: u16, version: u64, previous_value: Option<&Bytes>) -> By
     };
     let previous_version = Version(version - 1);
     let value = alloc::format!("{node} at {version}").into();
-    let history = Limits::default().history;
+    let history_len = Limits::default().history;
     let envelope = Envelope::for_write_after(
         previous_version,
         previous_value,
         NodeId(node),
         identity,
         value,
-        history,
+        history_len,
     );
     kv::encode(&envelope)
 }
 
 #[test]
 fn a_put_on_a_new_key_proposes_version_1_and_then_trusts_its_cache() {
-    let mut s = fixture(1);
-    s.call(&put("x"));
-    let (token, version, value) = s.expect_proposal();
+    let mut fixture = new_fixture(1);
+    fixture.call(&put("x"));
+    let (token, version, value) = fixture.expect_proposal();
     assert_eq!(version, 1);
-    s.deliver_chosen(Some(token), 1, &value);
-    assert_eq!(s.take_outcome(), written(1));
-    s.call(&put("y"));
-    assert_eq!(s.expect_proposal().1, 2);
+    fixture.deliver_chosen(Some(token), 1, &value);
+    assert_eq!(fixture.take_outcome(), written(1));
+    fixture.call(&put("y"));
+    assert_eq!(fixture.expect_proposal().1, 2);
 }
 
 #[test]
 fn a_put_that_loses_a_version_continues_at_the_next() {
-    let mut s = fixture(1);
-    s.call(&put("x"));
-    let (token, ..) = s.expect_proposal();
+    let mut fixture = new_fixture(1);
+    fixture.call(&put("x"));
+    let (token, ..) = fixture.expect_proposal();
     let rival_value = rival_proposal(2, 1, None);
-    s.deliver_chosen(Some(token), 1, &rival_value);
-    let (token, version, value) = s.expect_proposal();
+    fixture.deliver_chosen(Some(token), 1, &rival_value);
+    let (token, version, value) = fixture.expect_proposal();
     assert_eq!(version, 2);
-    s.deliver_chosen(Some(token), 2, &value);
-    assert_eq!(s.take_outcome(), written(2));
+    fixture.deliver_chosen(Some(token), 2, &value);
+    assert_eq!(fixture.take_outcome(), written(2));
 }
 
 #[test]
 fn a_stale_cache_costs_a_read_but_never_changes_the_outcome() {
-    let mut s = fixture(1);
-    let (first, newest_value) = (rival_proposal(2, 1, None), rival_proposal(2, 9, None));
-    s.deliver_chosen(None, 1, &first);
-    s.call(&put("x"));
-    let (token, version, _) = s.expect_proposal();
+    let mut fixture = new_fixture(1);
+    let (first_value, newest_value) = (rival_proposal(2, 1, None), rival_proposal(2, 9, None));
+    fixture.deliver_chosen(None, 1, &first_value);
+    fixture.call(&put("x"));
+    let (token, version, _) = fixture.expect_proposal();
     assert_eq!(version, 2);
-    s.deliver_superseded(token, 2, false);
-    let read_token = s.expect_read();
-    s.complete_read(read_token, 9, &newest_value);
-    let (token, version, value) = s.expect_proposal();
+    fixture.deliver_superseded(token, 2, false);
+    let read_token = fixture.expect_read();
+    fixture.complete_read(read_token, 9, &newest_value);
+    let (token, version, value) = fixture.expect_proposal();
     assert_eq!(version, 10);
-    s.deliver_chosen(Some(token), 10, &value);
-    assert_eq!(s.take_outcome(), written(10));
+    fixture.deliver_chosen(Some(token), 10, &value);
+    assert_eq!(fixture.take_outcome(), written(10));
 }
 
 #[test]
 fn a_mismatch_is_decided_by_a_read_and_not_by_the_cache() {
-    let mut s = fixture(1);
-    s.deliver_chosen(None, 3, &rival_proposal(2, 3, None));
-    s.call(&compare_and_set(1, "x"));
-    let read_token = s.expect_read();
-    s.complete_read(read_token, 5, &rival_proposal(2, 5, None));
-    assert_eq!(s.take_outcome(), mismatch(5));
+    let mut fixture = new_fixture(1);
+    fixture.deliver_chosen(None, 3, &rival_proposal(2, 3, None));
+    fixture.call(&compare_and_set(1, "x"));
+    let read_token = fixture.expect_read();
+    fixture.complete_read(read_token, 5, &rival_proposal(2, 5, None));
+    assert_eq!(fixture.take_outcome(), mismatch(5));
 }
 
 /// A client may pass the maximum version to mean "never".
 #[test]
 fn expecting_the_maximum_version_is_a_mismatch() {
-    let mut s = fixture(1);
-    s.call(&compare_and_set(u64::MAX, "x"));
-    let read_token = s.expect_read();
-    s.complete_read(read_token, 5, &rival_proposal(2, 5, None));
-    assert_eq!(s.take_outcome(), mismatch(5));
+    let mut fixture = new_fixture(1);
+    fixture.call(&compare_and_set(u64::MAX, "x"));
+    let read_token = fixture.expect_read();
+    fixture.complete_read(read_token, 5, &rival_proposal(2, 5, None));
+    assert_eq!(fixture.take_outcome(), mismatch(5));
 }
 
 #[test]
 fn compare_and_set_that_loses_its_version_reads_the_current_value() {
-    let mut s = fixture(1);
-    s.call(&compare_and_set(0, "x"));
-    let (token, version, _) = s.expect_proposal();
+    let mut fixture = new_fixture(1);
+    fixture.call(&compare_and_set(0, "x"));
+    let (token, version, _) = fixture.expect_proposal();
     assert_eq!(version, 1, "a first version needs no read");
-    s.deliver_chosen(Some(token), 1, &rival_proposal(2, 1, None));
-    let read_token = s.expect_read();
-    s.complete_read(read_token, 4, &rival_proposal(2, 4, None));
-    assert_eq!(s.take_outcome(), mismatch(4));
+    fixture.deliver_chosen(Some(token), 1, &rival_proposal(2, 1, None));
+    let read_token = fixture.expect_read();
+    fixture.complete_read(read_token, 4, &rival_proposal(2, 4, None));
+    assert_eq!(fixture.take_outcome(), mismatch(4));
 }
 
 /// The value was chosen, but this node only learned that later versions exist.
 #[test]
 fn superseded_write_finds_its_own_id_in_later_versions() {
-    let mut s = fixture(1);
-    s.call(&compare_and_set(0, "x"));
-    let (token, _, own_value) = s.expect_proposal();
-    s.deliver_superseded(token, 1, true);
-    let read_token = s.expect_read();
-    let second = rival_proposal(2, 2, Some(&own_value));
-    let third = rival_proposal(3, 3, Some(&second));
-    s.complete_read(read_token, 3, &third);
-    assert_eq!(s.take_outcome(), written(1));
+    let mut fixture = new_fixture(1);
+    fixture.call(&compare_and_set(0, "x"));
+    let (token, _, own_value) = fixture.expect_proposal();
+    fixture.deliver_superseded(token, 1, true);
+    let read_token = fixture.expect_read();
+    let second_value = rival_proposal(2, 2, Some(&own_value));
+    let third_value = rival_proposal(3, 3, Some(&second_value));
+    fixture.complete_read(read_token, 3, &third_value);
+    assert_eq!(fixture.take_outcome(), written(1));
 }
 
 /// Some clients use the same identity for all their calls.
 #[test]
 fn a_superseded_write_ignores_another_nodes_write_with_the_same_identity() {
-    let mut s = fixture(1);
-    s.call(&put("mine"));
-    let (token, ..) = s.expect_proposal();
-    s.deliver_superseded(token, 1, true);
+    let mut fixture = new_fixture(1);
+    fixture.call(&put("mine"));
+    let (token, ..) = fixture.expect_proposal();
+    fixture.deliver_superseded(token, 1, true);
     let identity = Identity {
         client: ClientId(1),
         sequence: Sequence(1),
     };
-    let history = Limits::default().history;
+    let history_len = Limits::default().history;
     let node = NodeId(2);
-    let rival_value =
-        Envelope::for_write_after(Version(0), None, node, identity, "other".into(), history);
-    let read_token = s.expect_read();
-    s.complete_read(read_token, 1, &kv::encode(&rival_value));
-    assert_eq!(s.expect_proposal().1, 2);
+    let rival_value = Envelope::for_write_after(
+        Version(0),
+        None,
+        node,
+        identity,
+        "other".into(),
+        history_len,
+    );
+    let read_token = fixture.expect_read();
+    fixture.complete_read(read_token, 1, &kv::encode(&rival_value));
+    assert_eq!(fixture.expect_proposal().1, 2);
 }
 
 #[test]
 fn a_superseded_write_that_lost_is_tried_again() {
-    let mut s = fixture(1);
-    s.call(&put("x"));
-    let (token, ..) = s.expect_proposal();
-    s.deliver_superseded(token, 1, true);
-    let read_token = s.expect_read();
-    let second = rival_proposal(3, 2, Some(&rival_proposal(2, 1, None)));
-    s.complete_read(read_token, 2, &second);
-    let (token, version, value) = s.expect_proposal();
+    let mut fixture = new_fixture(1);
+    fixture.call(&put("x"));
+    let (token, ..) = fixture.expect_proposal();
+    fixture.deliver_superseded(token, 1, true);
+    let read_token = fixture.expect_read();
+    let second_value = rival_proposal(3, 2, Some(&rival_proposal(2, 1, None)));
+    fixture.complete_read(read_token, 2, &second_value);
+    let (token, version, value) = fixture.expect_proposal();
     assert_eq!(version, 3);
-    s.deliver_chosen(Some(token), 3, &value);
-    assert_eq!(s.take_outcome(), written(3));
+    fixture.deliver_chosen(Some(token), 3, &value);
+    assert_eq!(fixture.take_outcome(), written(3));
 }
 
 #[test]
 fn a_superseded_write_older_than_the_history_has_an_unknown_outcome() {
-    let mut s = fixture(1);
-    s.call(&put("x"));
-    let (token, _, own_value) = s.expect_proposal();
-    s.deliver_superseded(token, 1, true);
+    let mut fixture = new_fixture(1);
+    fixture.call(&put("x"));
+    let (token, _, own_value) = fixture.expect_proposal();
+    fixture.deliver_superseded(token, 1, true);
     let mut newest_value = own_value;
     for version in 2..=12 {
         newest_value = rival_proposal(version as u16, version, Some(&newest_value)); // Each from a different node.
     }
-    let read_token = s.expect_read();
-    s.complete_read(read_token, 12, &newest_value);
-    assert_eq!(s.take_response().1, Answer::Unknown);
-    assert_eq!(s.service.waiting(), 0);
+    let read_token = fixture.expect_read();
+    fixture.complete_read(read_token, 12, &newest_value);
+    assert_eq!(fixture.take_response().1, Answer::Unknown);
+    assert_eq!(fixture.service.waiting(), 0);
 }
 
 #[test]
 fn calls_on_one_key_run_in_order_and_gets_share_a_read() {
-    let mut s = fixture(1);
+    let mut fixture = new_fixture(1);
     let get = Operation::Get { key: KEY };
-    s.call(&get);
-    let first = s.expect_read();
-    let ids = [s.call(&get), s.call(&get)];
-    s.call(&put("x"));
-    assert_eq!(s.out.requests, [], "one at a time");
-    s.complete_read(first, 0, &Bytes::new());
-    let _ = s.take_response();
-    let shared_read_token = s.expect_read();
-    s.complete_read(shared_read_token, 0, &Bytes::new());
-    let completed_calls: Vec<CallId> = s.out.answers.drain(..).map(|(id, _)| id).collect();
-    assert_eq!(completed_calls, ids);
+    fixture.call(&get);
+    let first_read_token = fixture.expect_read();
+    let queued_get_ids = [fixture.call(&get), fixture.call(&get)];
+    fixture.call(&put("x"));
+    assert_eq!(fixture.out.requests, [], "one at a time");
+    fixture.complete_read(first_read_token, 0, &Bytes::new());
+    let _ = fixture.take_response();
+    let shared_read_token = fixture.expect_read();
+    fixture.complete_read(shared_read_token, 0, &Bytes::new());
+    let completed_calls: Vec<CallId> = fixture.out.answers.drain(..).map(|(id, _)| id).collect();
+    assert_eq!(completed_calls, queued_get_ids);
     assert_eq!(
-        s.expect_proposal().1,
+        fixture.expect_proposal().1,
         1,
         "the put follows, from what the read found"
     );
@@ -365,32 +371,45 @@ fn calls_on_one_key_run_in_order_and_gets_share_a_read() {
 
 #[test]
 fn a_get_returns_the_clients_value() {
-    let mut s = fixture(1);
-    s.call(&Operation::Get { key: KEY });
-    let read_token = s.expect_read();
-    s.complete_read(read_token, 2, &rival_proposal(2, 2, None));
+    let mut fixture = new_fixture(1);
+    fixture.call(&Operation::Get { key: KEY });
+    let read_token = fixture.expect_read();
+    fixture.complete_read(read_token, 2, &rival_proposal(2, 2, None));
     let expected = Outcome::Value {
         position: 2,
         version: Version(2),
         value: "2 at 2".into(),
     };
-    assert_eq!(s.take_outcome(), expected);
+    assert_eq!(fixture.take_outcome(), expected);
 }
 
 #[test]
 fn an_abandoned_call_is_cancelled_and_the_next_one_starts() {
-    let mut s = fixture(1);
-    let first = s.call(&put("x"));
-    let (token, ..) = s.expect_proposal();
-    let second = s.call(&put("y"));
-    Service::abandon(&mut s.service, Time::ZERO, first, &mut s.out);
-    assert_eq!(s.out.requests.remove(0), Request::Cancel { token });
-    let (next_token, ..) = s.expect_proposal();
-    s.deliver_chosen(Some(token), 1, &rival_proposal(2, 1, None));
-    assert_eq!(s.out.answers, []);
-    Service::abandon(&mut s.service, Time::ZERO, second, &mut s.out);
-    assert_eq!(s.take_request(), Request::Cancel { token: next_token });
-    assert_eq!(s.service.waiting(), 0);
+    let mut fixture = new_fixture(1);
+    let first_call = fixture.call(&put("x"));
+    let (token, ..) = fixture.expect_proposal();
+    let second_call = fixture.call(&put("y"));
+    Service::abandon(
+        &mut fixture.service,
+        Time::ZERO,
+        first_call,
+        &mut fixture.out,
+    );
+    assert_eq!(fixture.out.requests.remove(0), Request::Cancel { token });
+    let (next_token, ..) = fixture.expect_proposal();
+    fixture.deliver_chosen(Some(token), 1, &rival_proposal(2, 1, None));
+    assert_eq!(fixture.out.answers, []);
+    Service::abandon(
+        &mut fixture.service,
+        Time::ZERO,
+        second_call,
+        &mut fixture.out,
+    );
+    assert_eq!(
+        fixture.take_request(),
+        Request::Cancel { token: next_token }
+    );
+    assert_eq!(fixture.service.waiting(), 0);
 }
 
 #[test]
@@ -400,67 +419,78 @@ fn excess_oversized_and_malformed_calls_are_rejected() {
         value_bytes_max: 3,
         ..Limits::default()
     };
-    let mut s = fixture_with(1, limits);
-    s.call(&put("long"));
-    assert_eq!(s.take_response().1, Answer::Refused(Refusal::TooLarge));
-    s.call(&put("x"));
-    s.call(&put("y"));
-    assert_eq!(s.take_response().1, Answer::Refused(Refusal::Busy));
+    let mut fixture = fixture_with(1, limits);
+    fixture.call(&put("long"));
+    assert_eq!(
+        fixture.take_response().1,
+        Answer::Refused(Refusal::TooLarge)
+    );
+    fixture.call(&put("x"));
+    fixture.call(&put("y"));
+    assert_eq!(fixture.take_response().1, Answer::Refused(Refusal::Busy));
     let call = Call {
         id: CallId(99),
         client: ClientId(1),
         sequence: Sequence(99),
         body: Bytes::from_static(b"\xff"),
     };
-    Service::call(&mut s.service, Time::ZERO, call, &mut s.out);
-    assert_eq!(s.take_response().1, Answer::Refused(Refusal::Malformed));
-    s.call(&Operation::WhoLeads {});
-    assert_eq!(s.take_outcome(), Outcome::Leader { node: NodeId(0) });
+    Service::call(&mut fixture.service, Time::ZERO, call, &mut fixture.out);
+    assert_eq!(
+        fixture.take_response().1,
+        Answer::Refused(Refusal::Malformed)
+    );
+    fixture.call(&Operation::WhoLeads {});
+    assert_eq!(fixture.take_outcome(), Outcome::Leader { node: NodeId(0) });
 }
 
 /// Each call stays in memory, together with its proposal.
 #[test]
 fn burst_of_long_values_is_rejected() {
-    let mut s = fixture(1);
+    let mut fixture = new_fixture(1);
     let value = Bytes::from(vec![7; 1 << 20]);
     let put = |key: u8| Operation::Put {
         key: Bytes::from(vec![key]),
         value: value.clone(),
     };
-    let accepted_calls: Vec<CallId> = (0..64).map(|key| s.call(&put(key))).collect();
-    assert!(s.out.answers.is_empty());
-    s.call(&put(64));
-    assert_eq!(s.take_response().1, Answer::Refused(Refusal::Busy));
-    s.call(&Operation::Get { key: KEY });
-    assert!(s.out.answers.is_empty(), "a read needs no room");
-    Service::abandon(&mut s.service, Time::ZERO, accepted_calls[0], &mut s.out);
-    s.call(&put(64));
-    assert!(s.out.answers.is_empty());
+    let accepted_calls: Vec<CallId> = (0..64).map(|key| fixture.call(&put(key))).collect();
+    assert!(fixture.out.answers.is_empty());
+    fixture.call(&put(64));
+    assert_eq!(fixture.take_response().1, Answer::Refused(Refusal::Busy));
+    fixture.call(&Operation::Get { key: KEY });
+    assert!(fixture.out.answers.is_empty(), "a read needs no room");
+    Service::abandon(
+        &mut fixture.service,
+        Time::ZERO,
+        accepted_calls[0],
+        &mut fixture.out,
+    );
+    fixture.call(&put(64));
+    assert!(fixture.out.answers.is_empty());
 }
 
 #[test]
 fn undecided_is_unknown_and_busy_is_a_rejection_unless_a_value_was_proposed() {
-    let mut s = fixture(1);
-    s.call(&put("x"));
-    let (token, ..) = s.expect_proposal();
-    s.deliver(Event::Rejected {
+    let mut fixture = new_fixture(1);
+    fixture.call(&put("x"));
+    let (token, ..) = fixture.expect_proposal();
+    fixture.deliver(Event::Rejected {
         token,
         reason: Reason::Busy,
     });
-    assert_eq!(s.take_response().1, Answer::Refused(Refusal::Busy));
-    s.call(&compare_and_set(0, "x"));
-    let (token, ..) = s.expect_proposal();
-    s.deliver_superseded(token, 1, true);
-    let token = s.expect_read();
-    s.deliver(Event::Rejected {
+    assert_eq!(fixture.take_response().1, Answer::Refused(Refusal::Busy));
+    fixture.call(&compare_and_set(0, "x"));
+    let (token, ..) = fixture.expect_proposal();
+    fixture.deliver_superseded(token, 1, true);
+    let token = fixture.expect_read();
+    fixture.deliver(Event::Rejected {
         token,
         reason: Reason::Busy,
     });
-    assert_eq!(s.take_response().1, Answer::Unknown);
-    s.call(&compare_and_set(0, "x"));
-    let (token, ..) = s.expect_proposal();
-    s.deliver(Event::Undecided { token });
-    assert_eq!(s.take_response().1, Answer::Unknown);
+    assert_eq!(fixture.take_response().1, Answer::Unknown);
+    fixture.call(&compare_and_set(0, "x"));
+    let (token, ..) = fixture.expect_proposal();
+    fixture.deliver(Event::Undecided { token });
+    assert_eq!(fixture.take_response().1, Answer::Unknown);
 }
 
 #[test]
@@ -469,7 +499,7 @@ fn the_cache_is_bounded() {
         cached_keys_max: 2,
         ..Limits::default()
     };
-    let mut s = fixture_with(1, limits);
+    let mut fixture = fixture_with(1, limits);
     let value = rival_proposal(2, 1, None);
     for key in ["a", "b", "c"] {
         let key = Bytes::from_static(key.as_bytes());
@@ -478,13 +508,13 @@ fn the_cache_is_bounded() {
             version: Version(1),
         };
         let (token, value) = (None, value.clone());
-        s.deliver(Event::Chosen {
+        fixture.deliver(Event::Chosen {
             token,
             instance,
             value,
         });
     }
-    let cached_version = |key: &'static str| s.service.cache.version(&key.into());
+    let cached_version = |key: &'static str| fixture.service.cache.version(&key.into());
     assert_eq!(
         vec![
             cached_version("a"),

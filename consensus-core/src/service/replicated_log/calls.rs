@@ -29,7 +29,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         call: &Call,
         out: &mut Outbox<P>,
     ) {
-        let write = |out: &mut Vec<u8>| {
+        let write_command = |out: &mut Vec<u8>| {
             envelope::write(call.client, call.sequence, &call.body, out);
         };
         let max_bytes = envelope::HEADER_BYTES_MAX + call.body.len();
@@ -40,7 +40,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             && commands.payload_bytes() + max_bytes <= Commands::BYTES_MAX / 64
             && let Some(calls) = self.pending_proposals.get_mut(token)
         {
-            commands.push_with(write);
+            commands.push_with(write_command);
             calls.push(call.id);
             self.last_proposal_size = (commands.count(), commands.payload_bytes());
             return;
@@ -48,11 +48,12 @@ impl<S: StateMachine + 'static> LogService<S> {
         let token = self.new_token();
         // Reserve as much as the previous proposal used, to avoid repeated copying as a large
         // buffer grows.
-        let (count, bytes) = self.last_proposal_size;
-        let mut commands = Commands::with_room(bytes.min(RESERVED_BYTES_MAX).max(max_bytes));
-        commands.push_with(write);
+        let (previous_count, previous_bytes) = self.last_proposal_size;
+        let mut commands =
+            Commands::with_room(previous_bytes.min(RESERVED_BYTES_MAX).max(max_bytes));
+        commands.push_with(write_command);
         self.last_proposal_size = (1, commands.payload_bytes());
-        let mut calls = Vec::with_capacity(count);
+        let mut calls = Vec::with_capacity(previous_count);
         calls.push(call.id);
         self.pending_proposals.insert(token, calls);
         out.requests.push(Request::Propose {
@@ -85,24 +86,24 @@ impl<S: StateMachine + 'static> LogService<S> {
         outcome: EntryOutcome,
         out: &mut Outbox<P>,
     ) {
-        while let Some(front) = self.appended_proposals.front()
-            && front.first_index.0 + (front.calls.len() as u64) <= index.0
+        while let Some(oldest_proposal) = self.appended_proposals.front()
+            && oldest_proposal.first_index.0 + (oldest_proposal.calls.len() as u64) <= index.0
         {
             self.appended_proposals.pop_front();
         }
-        let Some(front) = self.appended_proposals.front() else {
+        let Some(oldest_proposal) = self.appended_proposals.front() else {
             return;
         };
-        if front.first_index > index {
+        if oldest_proposal.first_index > index {
             return;
         }
         // This node has proposed the entry since it started, so its state cannot have had it before.
-        if front.epoch == epoch && index <= self.applied_at_start {
+        if oldest_proposal.epoch == epoch && index <= self.applied_at_start {
             return self.fail_state_ahead_of_log(index);
         }
-        let id = front.calls[(index.0 - front.first_index.0) as usize];
+        let id = oldest_proposal.calls[(index.0 - oldest_proposal.first_index.0) as usize];
         let response = match outcome {
-            _ if front.epoch != epoch => Answer::Refused(Refusal::NotLeader(self.leader)),
+            _ if oldest_proposal.epoch != epoch => Answer::Refused(Refusal::NotLeader(self.leader)),
             EntryOutcome::Done => Answer::Done(self.result_buffer.copy(&self.last_result)),
             EntryOutcome::Rejected(refusal) => Answer::Refused(refusal),
             EntryOutcome::Unknown => Answer::Unknown,
@@ -126,13 +127,13 @@ impl<S: StateMachine + 'static> LogService<S> {
         self.respond_to_all(calls, response, out);
     }
 
-    /// The group's log ends at `last`, before the state does. The node would acknowledge the
+    /// The group's log ends at `last_index`, before the state does. The node would acknowledge the
     /// commands in between without applying them.
     #[cold]
-    pub(super) fn fail_state_ahead_of_log(&mut self, last: Index) {
+    pub(super) fn fail_state_ahead_of_log(&mut self, last_index: Index) {
         let location = self.state_location();
         self.failure.get_or_insert(format!(
-            "{location} has applied entries up to {}, but the cluster's log ends at {last}, so the \
+            "{location} has applied entries up to {}, but the cluster's log ends at {last_index}, so the \
              state belongs to another log; move the state away, and the node rebuilds it",
             self.applied_at_start
         ));
@@ -140,18 +141,18 @@ impl<S: StateMachine + 'static> LogService<S> {
 
     /// Names the state on disk in an error message.
     pub(super) fn state_location(&self) -> String {
-        let state = self.machine.on_disk().map(|state| state.location);
-        state.unwrap_or_else(|| "the application's state on disk".into())
+        let location = self.machine.on_disk().map(|location| location.location);
+        location.unwrap_or_else(|| "the application's state on disk".into())
     }
 
     pub(super) fn serve_ready_reads<P: Protocol>(&mut self, out: &mut Outbox<P>) {
         // A state machine on disk may be ahead of the entries replayed since the restart.
-        let applied = self.applied.max(self.stored_state.applied_index());
+        let applied_index = self.applied.max(self.stored_state.applied_index());
         while let Some(entry) = self.confirmed_reads.first_entry()
             && *entry.key() <= self.applied
         {
             for (id, query) in entry.remove() {
-                let result = self.consult(|machine| machine.read(applied, &query));
+                let result = self.consult(|machine| machine.read(applied_index, &query));
                 let response = result.map_or(Answer::Refused(Refusal::Malformed), Answer::Done);
                 self.respond(id, response, out);
             }
@@ -218,18 +219,24 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// call. Must run before `applied` advances to the snapshot's index.
     pub(super) fn fail_proposals_through<P: Protocol>(
         &mut self,
-        through: Index,
+        snapshot_index: Index,
         out: &mut Outbox<P>,
     ) {
-        while let Some(front) = self.appended_proposals.front()
-            && front.first_index <= through
+        while let Some(oldest_proposal) = self.appended_proposals.front()
+            && oldest_proposal.first_index <= snapshot_index
         {
-            let Some(mut front) = self.appended_proposals.pop_front() else {
+            let Some(mut oldest_proposal) = self.appended_proposals.pop_front() else {
                 break;
             };
             // A proposal keeps the calls whose entries are applied, which already have a response.
-            let applied_count = self.applied.next().0.saturating_sub(front.first_index.0) as usize;
-            let unanswered_calls = front.calls.split_off(applied_count.min(front.calls.len()));
+            let applied_count =
+                self.applied
+                    .next()
+                    .0
+                    .saturating_sub(oldest_proposal.first_index.0) as usize;
+            let unanswered_calls = oldest_proposal
+                .calls
+                .split_off(applied_count.min(oldest_proposal.calls.len()));
             self.fail_proposal(unanswered_calls, &Answer::Unknown, out);
         }
     }

@@ -32,23 +32,23 @@ impl InFlightCalls {
     /// Records a call. Returns true if it was attached to an earlier one, and needs no proposal.
     #[inline]
     pub(super) fn attach_or_insert(&mut self, now: Time, call: &Call) -> bool {
-        while let Some(&(id, command, arrived_at)) = self.recent_calls.front()
+        while let Some(&(id, command_id, arrived_at)) = self.recent_calls.front()
             && now.since(arrived_at) >= OVERDUE_AFTER
         {
             self.recent_calls.pop_front();
-            self.overdue_commands.insert(command, id);
-            self.attached_retries.insert(id, (command, Vec::new()));
+            self.overdue_commands.insert(command_id, id);
+            self.attached_retries.insert(id, (command_id, Vec::new()));
         }
-        let command = (call.client, call.sequence);
+        let command_id = (call.client, call.sequence);
         // Sequence zero does not identify a command: all checksum commands share it.
-        if let Some(original_call) = self.overdue_commands.get(&command)
+        if let Some(original_call) = self.overdue_commands.get(&command_id)
             && call.sequence != Sequence(0)
             && let Some((_, retries)) = self.attached_retries.get_mut(original_call)
         {
             retries.push(call.id);
             return true;
         }
-        self.recent_calls.push_back((call.id, command, now));
+        self.recent_calls.push_back((call.id, command_id, now));
         false
     }
 
@@ -58,9 +58,9 @@ impl InFlightCalls {
     pub(super) fn remove(&mut self, id: CallId) -> Vec<CallId> {
         if self.recent_calls.front().is_some_and(|call| call.0 == id) {
             self.recent_calls.pop_front();
-        } else if let Some((command, retries)) = self.attached_retries.remove(&id) {
-            if self.overdue_commands.get(&command) == Some(&id) {
-                self.overdue_commands.remove(&command);
+        } else if let Some((command_id, retries)) = self.attached_retries.remove(&id) {
+            if self.overdue_commands.get(&command_id) == Some(&id) {
+                self.overdue_commands.remove(&command_id);
             }
             return retries;
         } else if let Some(position) = self.recent_calls.iter().rposition(|call| call.0 == id) {
@@ -72,8 +72,8 @@ impl InFlightCalls {
     /// Stops attaching calls to the current proposals, which a new leader may have discarded.
     pub(super) fn on_leader_change(&mut self) {
         self.overdue_commands.clear();
-        for (id, command, _) in self.recent_calls.drain(..) {
-            self.attached_retries.insert(id, (command, Vec::new()));
+        for (id, command_id, _) in self.recent_calls.drain(..) {
+            self.attached_retries.insert(id, (command_id, Vec::new()));
         }
     }
 }

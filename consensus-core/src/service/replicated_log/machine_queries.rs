@@ -64,7 +64,7 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// the snapshot is due at the same entry on every node.
     pub(super) fn chunks(&self) -> Chunks {
         match catch_panic(|| self.machine.snapshot()) {
-            Ok(state) => Chunks::new(self.header_chunk().chain(state)),
+            Ok(state_chunks) => Chunks::new(self.header_chunk().chain(state_chunks)),
             Err(panic) => Chunks::new(core::iter::once_with(move || -> Bytes {
                 resume_unwind(panic)
             })),

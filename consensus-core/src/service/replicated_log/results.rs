@@ -38,16 +38,17 @@ mod tests {
     fn results_are_unchanged_when_their_memory_is_reused() {
         let mut results = ResultBuffer::default();
         let mut retained_results = Vec::new();
-        for number in 0..10_000usize {
-            let expected = alloc::vec![number as u8; number % (SHARED_RESULT_BYTES_MAX + 9)];
-            let result = results.copy(&expected);
-            assert_eq!(result, expected);
-            if number % 97 == 0 {
-                retained_results.push((result, expected));
+        for result_index in 0..10_000usize {
+            let expected_result =
+                alloc::vec![result_index as u8; result_index % (SHARED_RESULT_BYTES_MAX + 9)];
+            let result = results.copy(&expected_result);
+            assert_eq!(result, expected_result);
+            if result_index % 97 == 0 {
+                retained_results.push((result, expected_result));
             }
         }
-        for (result, expected) in retained_results {
-            assert_eq!(result, expected);
+        for (result, expected_result) in retained_results {
+            assert_eq!(result, expected_result);
         }
     }
 }

@@ -17,12 +17,12 @@ const STAGGERED_BYTES_MIN: usize = 4 << 20;
 
 /// Lengthens a snapshot interval by up to a quarter, depending on the node. A snapshot slows the
 /// log's syncs, and commits wait for them only if a majority writes its snapshots at the same time.
-const fn staggered_interval(bytes: usize, node: NodeId) -> usize {
-    if bytes < STAGGERED_BYTES_MIN {
-        return bytes;
+const fn staggered_interval(interval_bytes: usize, node: NodeId) -> usize {
+    if interval_bytes < STAGGERED_BYTES_MIN {
+        return interval_bytes;
     }
     let sixteenths = node.0.saturating_sub(1) as usize % 5;
-    bytes.saturating_add(bytes / 16 * sixteenths)
+    interval_bytes.saturating_add(interval_bytes / 16 * sixteenths)
 }
 
 /// The application name in `header`, the first chunk of a full snapshot. Releases before 0.1.3 wrote
@@ -75,10 +75,10 @@ impl<S: StateMachine + 'static> LogService<S> {
             return;
         }
         // Only a full snapshot costs more as the state grows.
-        let percent = self.limits.snapshot_growth_percent;
+        let growth_percent = self.limits.snapshot_growth_percent;
         let threshold_bytes = growth::log_bytes_before_snapshot(
             self.last_snapshot_bytes,
-            percent,
+            growth_percent,
             self.limits.snapshot_bytes,
         );
         if !self.is_snapshot_requested
@@ -130,7 +130,7 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// The first chunk, with everything except the state machine's data. It is encoded lazily,
     /// because encoding thousands of sessions is slow.
     pub(super) fn header_chunk(&self) -> impl Iterator<Item = Bytes> + Send + use<S> {
-        let (applied, sessions) = (self.applied, self.sessions.snapshot());
+        let (applied_index, sessions) = (self.applied, self.sessions.snapshot());
         let mut trailer = Vec::new();
         self.stored_state
             .put(self.machine.applied(), &self.sessions, &mut trailer);
@@ -138,7 +138,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         String::from(self.machine.application_name()).put(&mut trailer);
         core::iter::once_with(move || {
             let mut header = Vec::new();
-            applied.put(&mut header);
+            applied_index.put(&mut header);
             sessions.put(&mut header);
             header.append(&mut trailer);
             header.into()
@@ -169,7 +169,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             true => chunks.next().ok_or("the checkpoint is empty")?,
             false => first_chunk,
         });
-        let applied = Index::take(&mut header).map_err(|_| "the snapshot has no index")?;
+        let applied_index = Index::take(&mut header).map_err(|_| "the snapshot has no index")?;
         self.sessions = Sessions::take(&mut header).map_err(|_| "the snapshot has no sessions")?;
         let (last_command, mut stored_state) = StoredState::take(&mut header)?;
         // Skip the restore if the state machine's own disk already has this state or a later one.
@@ -189,8 +189,8 @@ impl<S: StateMachine + 'static> LogService<S> {
         self.checkpoints.pending = None;
         stored_state.set_applied_index(self.machine.applied());
         self.stored_state = stored_state;
-        self.fail_proposals_through(applied, out);
-        self.applied = applied;
+        self.fail_proposals_through(applied_index, out);
+        self.applied = applied_index;
         self.serve_ready_reads(out);
         Ok(())
     }

@@ -76,9 +76,12 @@ impl Session {
     fn evict_excess_results(&mut self) {
         self.results.drop_evicted();
         let cached_results: Vec<_> = self.results.iter().collect();
-        let size: usize = cached_results.iter().map(|(_, result)| result.len()).sum();
-        let mut excess_bytes = match size > Sessions::RESULT_BYTES {
-            true => size - Sessions::RESULT_BYTES / 2,
+        let total_bytes: usize = cached_results
+            .iter()
+            .map(|(_, result_range)| result_range.len())
+            .sum();
+        let mut excess_bytes = match total_bytes > Sessions::RESULT_BYTES {
+            true => total_bytes - Sessions::RESULT_BYTES / 2,
             false => 0,
         };
         let mut applied_sequences: Vec<_> = cached_results
@@ -94,20 +97,20 @@ impl Session {
                 contiguous_through = sequence;
             }
         }
-        let is_evictable = |(sequence, result): &(Sequence, Range<usize>)| {
-            *sequence <= contiguous_through && !result.is_empty()
+        let is_evictable = |(sequence, result_range): &(Sequence, Range<usize>)| {
+            *sequence <= contiguous_through && !result_range.is_empty()
         };
         if excess_bytes == 0 || !cached_results.iter().any(is_evictable) {
             return;
         }
         let mut results = ResultCache::new();
-        for (sequence, result) in cached_results {
-            if excess_bytes > 0 && is_evictable(&(sequence, result.clone())) {
-                excess_bytes = excess_bytes.saturating_sub(result.len());
+        for (sequence, result_range) in cached_results {
+            if excess_bytes > 0 && is_evictable(&(sequence, result_range.clone())) {
+                excess_bytes = excess_bytes.saturating_sub(result_range.len());
                 self.expired_through = self.expired_through.max(sequence);
                 results.push(ResultCache::EVICTED_SEQUENCE, &[]);
             } else {
-                results.push(sequence, &self.results.bytes[result]);
+                results.push(sequence, &self.results.bytes[result_range]);
             }
         }
         self.results = results;
@@ -264,9 +267,9 @@ impl SessionsSnapshot {
             session.last_used.put(out);
             session.expired_through.put(out);
             wire::put_varint(session.results.count as u64, out);
-            for (sequence, result) in session.results.iter() {
+            for (sequence, result_range) in session.results.iter() {
                 sequence.put(out);
-                wire::put_payload(&session.results.bytes[result], out);
+                wire::put_payload(&session.results.bytes[result_range], out);
             }
         }
     }
@@ -397,24 +400,30 @@ mod tests {
     #[test]
     fn the_oldest_result_is_evicted_in_any_call_order() {
         let orders: [fn(u64) -> u64; 4] = [
-            |call| call,
-            |call| call ^ 1,
-            |call| call + call / 90,
-            |call| if call % 70 < 3 { call ^ 2 } else { call },
+            |call_number| call_number,
+            |call_number| call_number ^ 1,
+            |call_number| call_number + call_number / 90,
+            |call_number| {
+                if call_number % 70 < 3 {
+                    call_number ^ 2
+                } else {
+                    call_number
+                }
+            },
         ];
         for order in orders {
             let mut session = Session::new(CLIENT, Index(1));
             let (mut model, mut expired_through) =
                 (alloc::collections::VecDeque::new(), Sequence(0));
-            for call in 4..900 {
-                let sequence = Sequence(order(call));
-                let result = vec![call as u8; call as usize % 7];
+            for call_number in 4..900 {
+                let sequence = Sequence(order(call_number));
+                let result = vec![call_number as u8; call_number as usize % 7];
                 session.record(sequence, &result);
                 model.push_back((sequence, result));
                 if model.len() > Sessions::WINDOW
-                    && let Some((forgotten, _)) = model.pop_front()
+                    && let Some((evicted_sequence, _)) = model.pop_front()
                 {
-                    expired_through = expired_through.max(forgotten);
+                    expired_through = expired_through.max(evicted_sequence);
                 }
                 let results = &session.results;
                 let cached_results = results
@@ -509,10 +518,10 @@ mod tests {
         let mut bytes = vec![];
         sessions.put(&mut bytes);
         let mut input = Decoder::new(bytes.into());
-        let mut restored = Sessions::take(&mut input).expect("just written");
-        assert_eq!(restored, sessions);
+        let mut restored_sessions = Sessions::take(&mut input).expect("just written");
+        assert_eq!(restored_sessions, sessions);
         assert_eq!(input.remaining(), 0);
-        for sessions in [&mut sessions, &mut restored] {
+        for sessions in [&mut sessions, &mut restored_sessions] {
             assert_eq!(call(sessions, 99, CLIENT, 3), EXPIRED);
             assert_eq!(call(sessions, 99, CLIENT, 70), repeated(b"one"));
             assert_eq!(call(sessions, 99, CLIENT, u64::MAX), repeated(b"one"));
@@ -528,16 +537,16 @@ mod tests {
         }
         let mut encoded_before = vec![];
         sessions.put(&mut encoded_before);
-        let frozen = sessions.snapshot();
+        let snapshot = sessions.snapshot();
         assert_eq!(call(&mut sessions, 2, CLIENT, 1), executed(b"one"));
-        let copied_count = sessions.table.count_not_shared_with(&frozen.table);
+        let copied_count = sessions.table.count_not_shared_with(&snapshot.table);
         assert!((1..1_000).contains(&copied_count), "{copied_count} copied");
         // The table grows, and then sessions expire.
         for client in 100_000..140_000 {
             sessions.open(Index(3), ClientId(client));
         }
         let mut encoded_after = vec![];
-        frozen.put(&mut encoded_after);
+        snapshot.put(&mut encoded_after);
         assert!(
             encoded_before == encoded_after,
             "the frozen sessions have changed"
@@ -563,8 +572,8 @@ mod tests {
                     .table
                     .find(ClientId(client))
                     .map(|session| session.last_used);
-                let used = model.iter().find(|(id, _)| *id == client);
-                assert_eq!(last_used, used.map(|(_, used)| Index(*used)));
+                let model_entry = model.iter().find(|(id, _)| *id == client);
+                assert_eq!(last_used, model_entry.map(|(_, used_at)| Index(*used_at)));
                 assert_eq!(last_used.is_some(), is_open);
             }
             assert_eq!(sessions.count(), model.len());

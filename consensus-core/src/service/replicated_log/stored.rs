@@ -65,7 +65,7 @@ impl StoredState {
         if input.remaining() == 0 {
             return Ok((Index::ZERO, stored_state));
         }
-        let mut read = || {
+        let mut decode_fields = || {
             let last_command = Index::take(input)?;
             for _ in 0..input.count(17, "lost results")? {
                 let client = ClientId::take(input)?;
@@ -75,7 +75,7 @@ impl StoredState {
             }
             Ok(last_command)
         };
-        let last_command = read()
+        let last_command = decode_fields()
             .map_err(|_: crate::DecodeError| "the snapshot does not record its applied index")?;
         Ok((last_command, stored_state))
     }

@@ -145,29 +145,29 @@ impl Cuts {
         }
     }
 
-    /// The next page of a cut: up to `bytes` of the items after `after`, but at least one if any
+    /// The next page of a cut: up to `page_bytes_max` of the items after `after_key`, but at least one if any
     /// remain. `items` is the shard's current content, from which keys are never removed. Returns
-    /// `None` if the cut is lost or a scan has already moved past `after`.
+    /// `None` if the cut is lost or a scan has already moved past `after_key`.
     pub(super) fn page(
         &mut self,
         items: &BTreeMap<Bytes, Item>,
         transaction: Transaction,
-        after: Option<Bytes>,
-        bytes: usize,
+        after_key: Option<Bytes>,
+        page_bytes_max: usize,
     ) -> Option<Vec<(Bytes, Item)>> {
         let mut cuts = self.cuts.iter_mut();
-        let cut = cuts.find(|cut| cut.owner == transaction && cut.scanned_through <= after)?;
-        (cut.last_used_at, cut.scanned_through) = (self.now, after);
-        while let Some(first) = cut.saved_items.first_entry()
-            && Some(first.key()) <= cut.scanned_through.as_ref()
+        let cut = cuts.find(|cut| cut.owner == transaction && cut.scanned_through <= after_key)?;
+        (cut.last_used_at, cut.scanned_through) = (self.now, after_key);
+        while let Some(first_saved_item) = cut.saved_items.first_entry()
+            && Some(first_saved_item.key()) <= cut.scanned_through.as_ref()
         {
-            first.remove();
+            first_saved_item.remove();
         }
-        let from = cut
+        let lower_bound = cut
             .scanned_through
             .clone()
             .map_or(Bound::Unbounded, Bound::Excluded);
-        let unscanned_items = items.range((from, Bound::Unbounded));
+        let unscanned_items = items.range((lower_bound, Bound::Unbounded));
         let (mut page, mut page_bytes) = (Vec::new(), 0);
         for (key, current_item) in
             unscanned_items.take_while(|(key, _)| Some(*key) <= cut.last_key.as_ref())
@@ -180,7 +180,7 @@ impl Cuts {
                 continue;
             };
             page_bytes += item.encoded_len_max(key);
-            if page_bytes > bytes && !page.is_empty() {
+            if page_bytes > page_bytes_max && !page.is_empty() {
                 break;
             }
             page.push((key.clone(), item.clone()));
@@ -217,10 +217,10 @@ mod tests {
             shard
         }
 
-        fn cut(&mut self, reader: u64) {
-            self.0.hold(transaction(reader));
+        fn cut(&mut self, sequence: u64) {
+            self.0.hold(transaction(sequence));
             self.0.take_cut(&self.1);
-            self.0.release(transaction(reader));
+            self.0.release(transaction(sequence));
         }
 
         fn write(&mut self, key: &'static str, value: &'static str) {
@@ -233,12 +233,14 @@ mod tests {
         /// A page as a single string of keys and values.
         fn page(
             &mut self,
-            reader: u64,
-            after: Option<&'static str>,
+            sequence: u64,
+            after_key: Option<&'static str>,
             bytes: usize,
         ) -> Option<Bytes> {
-            let after = after.map(Bytes::from);
-            let page = self.0.page(&self.1, transaction(reader), after, bytes)?;
+            let after_key = after_key.map(Bytes::from);
+            let page = self
+                .0
+                .page(&self.1, transaction(sequence), after_key, bytes)?;
             let page = page.into_iter();
             let words = page.flat_map(|(key, item)| [key, item.value.unwrap_or_default()]);
             Some(words.collect::<Vec<_>>().join(&b' ').into())
@@ -266,7 +268,7 @@ mod tests {
     #[test]
     fn cuts_are_limited_in_number_and_expire_when_idle() {
         let mut shard = Shard::new();
-        (2..=CUTS_MAX as u64 + 1).for_each(|reader| shard.cut(reader));
+        (2..=CUTS_MAX as u64 + 1).for_each(|sequence| shard.cut(sequence));
         assert_eq!(shard.page(1, None, 1), None);
         shard.0.expire(Time::default() + CUT_IDLE_TIMEOUT / 2);
         assert!(shard.page(2, None, 1).is_some());

@@ -151,7 +151,7 @@ impl Read {
     /// Takes the items of a complete round, in the order of the keys, and whether any key was
     /// locked.
     fn finish_round(&mut self, shard_count: u16) -> (Vec<Item>, bool) {
-        let locked = self.replies.values().any(|(_, locked)| *locked);
+        let is_locked = self.replies.values().any(|(_, is_locked)| *is_locked);
         let items_by_shard = core::mem::take(&mut self.replies).into_iter();
         let mut items_by_shard: SortedMap<_, _> = items_by_shard
             .map(|(shard, (items, _))| (shard, items.into_iter()))
@@ -160,7 +160,7 @@ impl Read {
             let shard_items = items_by_shard.get_mut(&shard_of(key, shard_count));
             shard_items.and_then(Iterator::next).unwrap_or_default()
         });
-        (items.collect(), locked)
+        (items.collect(), is_locked)
     }
 }
 
@@ -188,7 +188,7 @@ impl Gateway {
 
     /// Separates the call and request IDs from those of the machine's earlier disks, whose replies
     /// may still arrive.
-    pub(super) const fn joined_with(&mut self, disk: DiskId) {
+    pub(super) const fn set_origin_from_disk(&mut self, disk: DiskId) {
         // A disk ID is random. The top two bits stay clear, as headroom for counting up.
         self.origin = ((disk.0 >> 64) as u64 ^ disk.0 as u64) >> 2;
         self.last_id += self.origin;
@@ -249,8 +249,8 @@ impl Gateway {
         if exceeds_pending_bytes(body_bytes, self.pending_bytes)
             || self.pending_calls.len() >= self.limits.calls_max
         {
-            let busy = Answer::Refused(Refusal::Busy);
-            return out.responses.push((call.id, busy));
+            let busy_response = Answer::Refused(Refusal::Busy);
+            return out.responses.push((call.id, busy_response));
         }
         let id = call.id;
         let Some(task) = self.decode_task(call) else {
@@ -361,7 +361,7 @@ impl Gateway {
             matches!(call.task, Task::Transact { .. }) && !call.outstanding_requests.is_empty();
         let waited_nanos = now.as_nanos().saturating_sub(call.started_at.as_nanos());
         let age = YOUNGEST_TIMESTAMP.saturating_sub(waited_nanos / 1_000);
-        let transact = |client, sequence, steps: Vec<Step>| {
+        let transact_request = |client, sequence, steps: Vec<Step>| {
             // The shard of the first step coordinates, so every retry reaches the log that holds
             // the decision.
             let shard = shard_of(
@@ -383,7 +383,7 @@ impl Gateway {
                 client,
                 sequence,
                 steps,
-            } => vec![transact(*client, *sequence, steps.clone())],
+            } => vec![transact_request(*client, *sequence, steps.clone())],
             Task::Scan(shard, request) => vec![(*shard, request.clone())],
             Task::Read(Read {
                 keys,
@@ -391,7 +391,7 @@ impl Gateway {
                 ..
             }) => {
                 let steps = keys.iter().map(|key| Step::Lock { key: key.clone() });
-                vec![transact(ClientId(0), Sequence(0), steps.collect())]
+                vec![transact_request(ClientId(0), Sequence(0), steps.collect())]
             }
             Task::Read(read) => {
                 let request = |keys| match read.mode {
@@ -611,7 +611,7 @@ impl Gateway {
     fn finish_round(&mut self, now: Time, call_number: u64, out: &mut GatewayOutput<'_>) {
         let Some(PendingCall {
             task: Task::Read(read),
-            conflicts,
+            conflicts: conflict_count,
             ..
         }) = self.pending_calls.get_mut(&call_number)
         else {
@@ -621,21 +621,21 @@ impl Gateway {
         // One round suffices for a single shard, or for values that were read under locks.
         // Otherwise two equal rounds prove that all values coexisted between them. A locked key may
         // be stale, because its transaction may already have committed.
-        let (items, locked) = read.finish_round(self.shard_count);
+        let (items, is_locked) = read.finish_round(self.shard_count);
         let is_consistent = shard_count == 1
             || self.reads_once
             || matches!(read.mode, ReadMode::FetchLockedValues(_))
             || read.previous_round.as_ref() == Some(&items);
-        if !locked && is_consistent {
+        if !is_locked && is_consistent {
             return self.respond_with_outcome(call_number, &Outcome::Values { items }, out);
         }
-        if *conflicts >= READ_CONFLICTS_MAX {
+        if *conflict_count >= READ_CONFLICTS_MAX {
             read.mode = ReadMode::LockKeys;
             return self.start_attempt(now, call_number, out);
         }
         let is_first_round = read.previous_round.is_none();
-        read.previous_round = (!locked).then_some(items);
-        match is_first_round && !locked {
+        read.previous_round = (!is_locked).then_some(items);
+        match is_first_round && !is_locked {
             true => self.start_attempt(now, call_number, out),
             false => self.retry_after_conflict(now, call_number),
         }

@@ -283,7 +283,7 @@ impl HostedShard {
     ) {
         let ShardRequest::Transact {
             origin,
-            call,
+            call: call_number,
             client,
             sequence,
             age,
@@ -296,18 +296,19 @@ impl HostedShard {
             .deduplicators
             .entry((requester.machine, origin))
             .or_default();
-        if !deduplicator.admit(call, requester.id) {
+        if !deduplicator.admit(call_number, requester.id) {
             return;
         }
         let (client, sequence) =
-            deduplication_key((requester.machine, origin), call, (client, sequence));
+            deduplication_key((requester.machine, origin), call_number, (client, sequence));
         let has_session = client != ClientId(0);
         let active_token = self.tokens_by_client.get(&client);
-        if let Some(active) = active_token.and_then(|token| self.active_transactions.get_mut(token))
+        if let Some(active_transaction) =
+            active_token.and_then(|token| self.active_transactions.get_mut(token))
         {
             // A retry of the pending call: send the outcome to the newest request.
-            if active.sequence == sequence {
-                active.requester = requester;
+            if active_transaction.sequence == sequence {
+                active_transaction.requester = requester;
                 return;
             }
             return self.reply(requester, &Reply::Conflict {}, requests);
@@ -349,7 +350,7 @@ impl HostedShard {
             (shard, work.encode())
         });
         let work = work.collect();
-        let active = ActiveTransaction {
+        let active_transaction = ActiveTransaction {
             requester,
             client,
             sequence,
@@ -358,55 +359,56 @@ impl HostedShard {
             rejection_reason: None,
             has_replied: false,
         };
-        self.begin(active, work, requests);
+        self.begin(active_transaction, work, requests);
     }
 
     fn begin(
         &mut self,
-        active: ActiveTransaction,
+        active_transaction: ActiveTransaction,
         work: Vec<(NodeId, Bytes)>,
         requests: &mut Vec<Request>,
     ) {
         let token = self.next_token();
-        if active.client != ClientId(0) {
-            self.tokens_by_client.insert(active.client, token);
+        if active_transaction.client != ClientId(0) {
+            self.tokens_by_client
+                .insert(active_transaction.client, token);
         }
-        self.active_transactions.insert(token, active);
+        self.active_transactions.insert(token, active_transaction);
         self.request(atomic_commit::Request::Begin { token, work }, requests);
     }
 
     /// Records a transaction's rejection in the log before the client learns of it.
     fn log_rejection(&mut self, token: Token, reason: Bytes, requests: &mut Vec<Request>) {
-        let Some(active) = self.remove_transaction(token) else {
+        let Some(active_transaction) = self.remove_transaction(token) else {
             return;
         };
         let work = Work {
-            age: active.age,
-            call: Some((active.client, active.sequence)),
+            age: active_transaction.age,
+            call: Some((active_transaction.client, active_transaction.sequence)),
             steps: Vec::new(),
             rejection: Some(reason.clone()),
         };
-        let active = ActiveTransaction {
+        let active_transaction = ActiveTransaction {
             transaction: None,
             rejection_reason: Some(reason),
-            ..active
+            ..active_transaction
         };
         let work = alloc::vec![(self.shard, work.encode())];
-        self.begin(active, work, requests);
+        self.begin(active_transaction, work, requests);
     }
 
     /// Replies to the machine that requested a transaction, at most once.
     fn reply_once(&mut self, token: Token, reply: &Reply, requests: &mut Vec<Request>) {
-        let Some(active) = self
+        let Some(active_transaction) = self
             .active_transactions
             .get_mut(&token)
-            .filter(|active| !active.has_replied)
+            .filter(|active_transaction| !active_transaction.has_replied)
         else {
             return;
         };
-        active.has_replied = true;
-        let requester = active.requester;
-        self.tokens_by_client.remove(&active.client);
+        active_transaction.has_replied = true;
+        let requester = active_transaction.requester;
+        self.tokens_by_client.remove(&active_transaction.client);
         self.reply(requester, reply, requests);
     }
 
@@ -417,11 +419,11 @@ impl HostedShard {
     }
 
     fn remove_transaction(&mut self, token: Token) -> Option<ActiveTransaction> {
-        let active = self.active_transactions.remove(&token)?;
-        if let Some(transaction) = &active.transaction {
+        let active_transaction = self.active_transactions.remove(&token)?;
+        if let Some(transaction) = &active_transaction.transaction {
             self.tokens_by_transaction.remove(transaction);
         }
-        Some(active)
+        Some(active_transaction)
     }
 
     fn submit_votes(&self, votes: Votes, requests: &mut Vec<Request>) {
@@ -448,8 +450,8 @@ impl HostedShard {
     }
 
     /// A complete checkpoint is logged at once: it covers exactly the commits reported as done.
-    fn encode_checkpoint(&mut self, bytes: usize, requests: &mut Vec<Request>) {
-        if let Some(state) = self.store.encode_checkpoint(bytes) {
+    fn encode_checkpoint(&mut self, step_bytes: usize, requests: &mut Vec<Request>) {
+        if let Some(state) = self.store.encode_checkpoint(step_bytes) {
             self.next_checkpoint_step_at = None;
             self.request(atomic_commit::Request::Checkpoint { state }, requests);
         }
@@ -476,8 +478,8 @@ impl HostedShard {
         let mut votes = Votes::new();
         match event {
             Event::Started { token, transaction } => {
-                if let Some(active) = self.active_transactions.get_mut(&token) {
-                    active.transaction = Some(transaction);
+                if let Some(active_transaction) = self.active_transactions.get_mut(&token) {
+                    active_transaction.transaction = Some(transaction);
                     self.tokens_by_transaction.insert(transaction, token);
                 }
             }
@@ -511,16 +513,19 @@ impl HostedShard {
                 outcome,
                 reason,
             } => {
-                let Some(active) = self.active_transactions.get(&token) else {
+                let Some(active_transaction) = self.active_transactions.get(&token) else {
                     return;
                 };
                 let reply = match outcome {
-                    Outcome::Commit => logged_reply(transaction, active.rejection_reason.as_ref()),
+                    Outcome::Commit => {
+                        logged_reply(transaction, active_transaction.rejection_reason.as_ref())
+                    }
                     Outcome::Abort => abort_reply(reason),
                 };
                 match reply {
                     Reply::Refused { reason }
-                        if outcome == Outcome::Abort && active.client != ClientId(0) =>
+                        if outcome == Outcome::Abort
+                            && active_transaction.client != ClientId(0) =>
                     {
                         self.log_rejection(token, reason, requests);
                     }
@@ -547,10 +552,10 @@ impl HostedShard {
     fn on_committed(&mut self, transaction: Transaction, requests: &mut Vec<Request>) {
         // The map contains only the transactions that this shard coordinates.
         let token = self.tokens_by_transaction.get(&transaction).copied();
-        if let Some((token, active)) =
+        if let Some((token, active_transaction)) =
             token.and_then(|token| Some((token, self.active_transactions.get(&token)?)))
         {
-            let reply = logged_reply(transaction, active.rejection_reason.as_ref());
+            let reply = logged_reply(transaction, active_transaction.rejection_reason.as_ref());
             self.reply_once(token, &reply, requests);
         }
     }
@@ -565,7 +570,8 @@ impl HostedShard {
                 Some(transaction) => locked_values(transaction),
                 None => Some(self.store.read(&read.keys)),
             };
-            let build_reply = |(items, locked)| read_reply(items, locked, self.read_bytes_max);
+            let build_reply =
+                |(items, is_locked)| read_reply(items, is_locked, self.read_bytes_max);
             let reply = items.map_or(Reply::Conflict {}, build_reply);
             return self.reply(read.requester, &reply, requests);
         }
@@ -608,7 +614,7 @@ impl HostedShard {
 }
 
 /// Builds the reply to a read, or rejects it if it exceeds `bytes_max` bytes.
-fn read_reply(items: Vec<Item>, locked: bool, bytes_max: usize) -> Reply {
+fn read_reply(items: Vec<Item>, is_locked: bool, bytes_max: usize) -> Reply {
     match items
         .iter()
         .map(|item| item.encoded_len_max(&[]))
@@ -618,7 +624,10 @@ fn read_reply(items: Vec<Item>, locked: bool, bytes_max: usize) -> Reply {
         true => Reply::Refused {
             reason: Bytes::from_static(refusal::TOO_LONG),
         },
-        false => Reply::Found { items, locked },
+        false => Reply::Found {
+            items,
+            locked: is_locked,
+        },
     }
 }
 

@@ -77,7 +77,7 @@ impl MembershipManager {
         if self.local_groups.len() < self.placement.shards_of(self.node).count() {
             return None;
         }
-        let mut combined = Group {
+        let mut combined_group = Group {
             index: Index(self.local_groups.values().map(|group| group.index.0).sum()),
             is_settled: self.local_groups.values().all(|group| group.is_settled),
             ..Group::default()
@@ -88,15 +88,15 @@ impl MembershipManager {
             let shard_views: Vec<_> = groups
                 .map(|group| (group.member(node), group.is_voter(node)))
                 .collect();
-            combined.is_settled &= shard_views.iter().all(|view| *view == shard_views[0]);
+            combined_group.is_settled &= shard_views.iter().all(|view| *view == shard_views[0]);
             let role_members = match shard_views.iter().all(|(_, is_voter)| *is_voter) {
-                true => &mut combined.members.voters,
-                false => &mut combined.members.learners,
+                true => &mut combined_group.members.voters,
+                false => &mut combined_group.members.learners,
             };
             let listings: Vec<_> = shard_views.iter().map(|(member, _)| *member).collect();
             role_members.extend(merge_member(node, &listings));
         }
-        Some(combined)
+        Some(combined_group)
     }
 
     /// Starts a change that concerns one machine. It is retried until it completes or is
@@ -202,7 +202,7 @@ impl MembershipManager {
         };
         *stage = match *stage {
             ChangeStage::Applied(_) => return,
-            ChangeStage::Pending(since) if index <= since => return,
+            ChangeStage::Pending(pending_index) if index <= pending_index => return,
             _ if group.reflects(&pending_change.change) => ChangeStage::Applied(index),
             // Another change has intervened, and the operator may no longer want this one.
             ChangeStage::Pending(_) => return self.finish_change(Answer::Unknown, out),
@@ -227,7 +227,7 @@ impl MembershipManager {
                     if self
                         .local_groups
                         .get(&shard)
-                        .is_none_or(|cached| cached.index < index)
+                        .is_none_or(|local_group| local_group.index < index)
                     {
                         return;
                     }

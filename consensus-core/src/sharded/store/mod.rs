@@ -305,8 +305,8 @@ pub mod refusal {
 /// The shard that owns `key`. This mapping must never change, because it determines where data is
 /// stored.
 #[must_use]
-pub fn shard_of(key: &[u8], shards: u16) -> NodeId {
-    let shard_index = hash(key) % u64::from(shards.max(1));
+pub fn shard_of(key: &[u8], shard_count: u16) -> NodeId {
+    let shard_index = hash(key) % u64::from(shard_count.max(1));
     NodeId(shard_index as u16 + 1)
 }
 

@@ -35,7 +35,7 @@ const CHECKPOINT_BYTES: usize = 8 << 20;
 /// Roughly the log space that a commit takes in addition to its keys and values.
 const COMMIT_BYTES: usize = 128;
 /// Roughly the checkpoint space that a key's version and lengths take.
-const ITEM_OVERHEAD: usize = 12;
+const ITEM_OVERHEAD_BYTES: usize = 12;
 /// The same for a client's last call.
 const CALL_BYTES: usize = 32;
 
@@ -100,10 +100,10 @@ impl Field for Redo {
     }
 }
 
-/// Encodes a value with about `bytes` of keys and values in `items` steps or writes. A buffer that
+/// Encodes a value with about `payload_bytes` of keys and values in `item_count` steps or writes. A buffer that
 /// had to grow would end up twice as large, and redo data is kept until the next checkpoint.
-fn encode(value: &impl Field, items: usize, bytes: usize) -> Bytes {
-    let mut out = Vec::with_capacity(64 + 16 * items + bytes);
+fn encode(value: &impl Field, item_count: usize, payload_bytes: usize) -> Bytes {
+    let mut out = Vec::with_capacity(64 + 16 * item_count + payload_bytes);
     value.put(&mut out);
     out.into()
 }
@@ -164,7 +164,7 @@ pub struct Store {
 
 /// The approximate size of an item in a checkpoint.
 fn stored_bytes(key: &[u8], item: &Item) -> usize {
-    ITEM_OVERHEAD + key.len() + item.value.as_ref().map_or(0, Bytes::len)
+    ITEM_OVERHEAD_BYTES + key.len() + item.value.as_ref().map_or(0, Bytes::len)
 }
 
 fn lock_of_client(client: ClientId) -> u64 {
@@ -174,18 +174,19 @@ fn lock_of_client(client: ClientId) -> u64 {
 impl Redo {
     fn encode(&self) -> Bytes {
         let writes = self.writes.iter();
-        let sizes = writes.map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
-        encode(self, self.locks.len(), sizes.sum())
+        let write_sizes =
+            writes.map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
+        encode(self, self.locks.len(), write_sizes.sum())
     }
 }
 
 impl Work {
     pub(super) fn encode(&self) -> Bytes {
-        let sizes = self.steps.iter().map(|step| match step {
+        let step_sizes = self.steps.iter().map(|step| match step {
             Step::Put { key, value } | Step::Append { key, value } => key.len() + value.len(),
             other => other.key().len(),
         });
-        encode(self, self.steps.len(), sizes.sum())
+        encode(self, self.steps.len(), step_sizes.sum())
     }
 
     /// Whether this work takes a [cut](super::cut).
@@ -194,9 +195,9 @@ impl Work {
     }
 
     fn lock_keys(&self) -> Vec<u64> {
-        let keys = self.steps.iter().map(|step| hash(step.key()));
-        let client = self.call.map(|(client, _)| lock_of_client(client));
-        keys.chain(client).collect()
+        let key_locks = self.steps.iter().map(|step| hash(step.key()));
+        let client_lock = self.call.map(|(client, _)| lock_of_client(client));
+        key_locks.chain(client_lock).collect()
     }
 }
 
@@ -265,10 +266,10 @@ impl Store {
     pub(super) fn scan(
         &mut self,
         cut: Transaction,
-        after: Option<Bytes>,
-        bytes: usize,
+        after_key: Option<Bytes>,
+        page_bytes_max: usize,
     ) -> Option<Vec<(Bytes, Item)>> {
-        self.cuts.page(&self.items, cut, after, bytes)
+        self.cuts.page(&self.items, cut, after_key, page_bytes_max)
     }
 
     /// Requests the locks of a pending transaction.
@@ -288,8 +289,8 @@ impl Store {
         let items = items
             .map(Option::<&Item>::cloned)
             .map(Option::unwrap_or_default);
-        let locked = keys.iter().any(|key| self.locks.is_held(hash(key)));
-        (items.collect(), locked)
+        let is_locked = keys.iter().any(|key| self.locks.is_held(hash(key)));
+        (items.collect(), is_locked)
     }
 
     /// The values of `keys` while `transaction` held all its locks on all shards. `None` if they
@@ -360,15 +361,15 @@ impl Store {
         let position = self
             .eviction_order
             .last_key_value()
-            .map_or(0, |(last, _)| last + 1);
+            .map_or(0, |(last_position, _)| last_position + 1);
         if let Some((previous_position, _)) = self.last_calls.insert(client, (position, call)) {
             self.eviction_order.remove(&previous_position);
         }
         self.eviction_order.insert(position, client);
         if self.last_calls.len() > CLIENTS_MAX
-            && let Some((_, oldest)) = self.eviction_order.pop_first()
+            && let Some((_, oldest_client)) = self.eviction_order.pop_first()
         {
-            self.last_calls.remove(&oldest);
+            self.last_calls.remove(&oldest_client);
         }
     }
 
@@ -380,15 +381,17 @@ impl Store {
 
     /// Computes the writes of a transaction that holds its locks.
     fn compute_writes(&self, work: &Work) -> Result<Vec<(Bytes, Option<Bytes>)>, &'static [u8]> {
-        let mut written: BTreeMap<&Bytes, Option<Bytes>> = BTreeMap::new();
-        let mut bytes = 0;
+        let mut writes: BTreeMap<&Bytes, Option<Bytes>> = BTreeMap::new();
+        let mut write_bytes = 0;
         for step in &work.steps {
             let key = step.key();
             let item = || self.items.get(key);
-            let size = |value: &Option<Bytes>| key.len() + value.as_ref().map_or(0, Bytes::len);
-            let replaced_bytes = written.get(key).map_or(0, size);
-            let stored = || item().and_then(|item| item.value.clone());
-            let mut take_current_value = || written.get_mut(key).map_or_else(stored, Option::take);
+            let entry_bytes =
+                |value: &Option<Bytes>| key.len() + value.as_ref().map_or(0, Bytes::len);
+            let replaced_bytes = writes.get(key).map_or(0, entry_bytes);
+            let stored_value = || item().and_then(|item| item.value.clone());
+            let mut take_current_value =
+                || writes.get_mut(key).map_or_else(stored_value, Option::take);
             let value = match step {
                 Step::Expect { version, .. } => {
                     if item().and_then(|item| item.version) != *version {
@@ -405,34 +408,35 @@ impl Store {
                 Step::Append { value: suffix, .. } => {
                     // Copies the value only once, even if the transaction appends to it repeatedly.
                     let buffer = take_current_value().unwrap_or_default().try_into_mut();
-                    let mut buffer = buffer.unwrap_or_else(|stored| BytesMut::from(&*stored));
+                    let mut buffer =
+                        buffer.unwrap_or_else(|stored_value| BytesMut::from(&*stored_value));
                     buffer.extend_from_slice(suffix);
                     Some(buffer.freeze())
                 }
             };
-            bytes = bytes + size(&value) - replaced_bytes;
+            write_bytes = write_bytes + entry_bytes(&value) - replaced_bytes;
             let bytes_max = self.value_bytes_max;
             // A scan returns the key too.
             let is_too_large = value.as_ref().is_some_and(|value| value.len() > bytes_max)
-                || size(&value) > bytes_max + bytes_max / 8;
-            if is_too_large || bytes > WRITE_BYTES_MAX {
+                || entry_bytes(&value) > bytes_max + bytes_max / 8;
+            if is_too_large || write_bytes > WRITE_BYTES_MAX {
                 return Err(refusal::TOO_LARGE);
             }
-            written.insert(key, value);
+            writes.insert(key, value);
         }
-        let written = written.into_iter().map(|(key, value)| (key.clone(), value));
-        Ok(written.collect())
+        let writes = writes.into_iter().map(|(key, value)| (key.clone(), value));
+        Ok(writes.collect())
     }
 
     fn decide_vote(&self, transaction: Transaction) -> Vote {
-        let refuse = |reason| Vote::No {
+        let vote_no = |reason| Vote::No {
             reason: Bytes::from_static(reason),
         };
         let Some(work) = self.in_flight.get(&transaction) else {
-            return refuse(refusal::MALFORMED);
+            return vote_no(refusal::MALFORMED);
         };
         match self.compute_writes(work) {
-            Err(reason) => refuse(reason),
+            Err(reason) => vote_no(reason),
             Ok(writes)
                 if writes.is_empty() && work.call.is_none() && self.unlocks_readers_early =>
             {
@@ -551,13 +555,13 @@ impl Resource for Store {
                 if let Some(encoder) = &mut self.encoder {
                     encoder.on_write(&key, &item);
                 }
-                let existing = self.items.get_mut(&key);
-                self.cuts.save_before_write(&key, existing.as_deref());
+                let existing_item = self.items.get_mut(&key);
+                self.cuts.save_before_write(&key, existing_item.as_deref());
                 self.item_bytes += stored_bytes(&key, &item);
-                match existing {
-                    Some(existing) => {
-                        self.item_bytes -= stored_bytes(&key, existing);
-                        *existing = item;
+                match existing_item {
+                    Some(existing_item) => {
+                        self.item_bytes -= stored_bytes(&key, existing_item);
+                        *existing_item = item;
                     }
                     // Copy the key too, which is never removed.
                     None => drop(self.items.insert(Bytes::copy_from_slice(&key), item)),
@@ -605,8 +609,8 @@ impl Resource for Store {
         });
         // Of equal keys, this keeps the last.
         self.items = items.collect();
-        let sizes = self.items.iter().map(|(key, item)| stored_bytes(key, item));
-        self.item_bytes = sizes.sum();
+        let item_sizes = self.items.iter().map(|(key, item)| stored_bytes(key, item));
+        self.item_bytes = item_sizes.sum();
         (self.last_calls, self.eviction_order) = (BTreeMap::new(), BTreeMap::new());
         for (client, call) in last_calls {
             self.record_call(client, call);

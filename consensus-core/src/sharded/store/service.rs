@@ -68,7 +68,7 @@ impl Default for Limits {
 /// client counts as a new call.
 #[derive(Debug)]
 pub struct StoreService {
-    shards: u16,
+    shard_count: u16,
     limits: Limits,
     gateway: Gateway,
     hosted_shards: SortedMap<NodeId, HostedShard>,
@@ -86,11 +86,11 @@ impl StoreService {
     /// Creates the service for one incarnation of a machine. It does not support membership
     /// changes; the service from [`Algorithm::service`](crate::Algorithm::service) does.
     #[must_use]
-    pub const fn new(shards: u16, limits: Limits, boot: Boot) -> Self {
+    pub const fn new(shard_count: u16, limits: Limits, boot: Boot) -> Self {
         Self {
-            shards,
+            shard_count,
             limits,
-            gateway: Gateway::new(shards, limits, boot),
+            gateway: Gateway::new(shard_count, limits, boot),
             hosted_shards: SortedMap::new(),
             manager: None,
             pending_transfer: None,
@@ -144,7 +144,7 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
     }
 
     fn joined_with(&mut self, disk: DiskId) {
-        self.gateway.joined_with(disk);
+        self.gateway.set_origin_from_disk(disk);
     }
 
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<P>) {
@@ -153,12 +153,20 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
 
     fn event(&mut self, now: Time, event: Event, out: &mut Outbox<P>) {
         match event {
-            Event::Hosting { shard, run } => {
+            Event::Hosting {
+                shard,
+                run: incarnation,
+            } => {
                 self.hosted_shards.remove(&shard);
-                if let Some(run) = run {
+                if let Some(incarnation) = incarnation {
                     let requests = &mut out.requests;
-                    let mut hosted_shard =
-                        HostedShard::new(shard, self.shards, run, &self.limits, requests);
+                    let mut hosted_shard = HostedShard::new(
+                        shard,
+                        self.shard_count,
+                        incarnation,
+                        &self.limits,
+                        requests,
+                    );
                     hosted_shard.members = self
                         .manager
                         .as_ref()
@@ -180,10 +188,14 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                     out.group = manager.update_membership(shard, *group).map(Box::new);
                 }
             }
-            Event::Node { shard, run, event } => {
+            Event::Node {
+                shard,
+                run: incarnation,
+                event,
+            } => {
                 let hosted_shard = self.hosted_shards.get_mut(&shard);
                 if let Some(hosted_shard) =
-                    hosted_shard.filter(|hosted_shard| hosted_shard.incarnation == run)
+                    hosted_shard.filter(|hosted_shard| hosted_shard.incarnation == incarnation)
                 {
                     hosted_shard.advance_clock(now, &mut out.requests);
                     hosted_shard.on_event(event, &mut out.requests);
@@ -259,13 +271,13 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
 
     fn compaction(&self) -> Option<Compaction> {
         let (mut state_bytes, mut obsolete_bytes) = (0, 0);
-        for (size, obsolete) in self
+        for (checkpoint_bytes, shard_obsolete_bytes) in self
             .hosted_shards
             .values()
             .map(HostedShard::checkpoint_effect)
         {
-            state_bytes += size as u64;
-            obsolete_bytes += obsolete as u64;
+            state_bytes += checkpoint_bytes as u64;
+            obsolete_bytes += shard_obsolete_bytes as u64;
         }
         Some(Compaction::Checkpoint {
             state_bytes,
@@ -289,7 +301,7 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
         for hosted_shard in self.hosted_shards.values_mut() {
             if hosted_shard
                 .next_checkpoint_step_at
-                .is_some_and(|due| due <= now)
+                .is_some_and(|due_at| due_at <= now)
             {
                 hosted_shard.checkpoint(now, &mut out.requests);
             }

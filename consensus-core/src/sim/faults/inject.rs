@@ -27,13 +27,13 @@ impl Faults {
         &mut self,
         world: &mut dyn AnyWorld,
         kind: FaultKind,
-        duration: u64,
+        duration_nanos: u64,
         rng: &mut Chance,
     ) -> Result<(), Violation> {
         let node_index = pick_target(world, rng);
         match kind {
             FaultKind::Drop | FaultKind::Dup | FaultKind::Reorder | FaultKind::Delay => {
-                self.inject_network_fault(world, kind, duration, rng);
+                self.inject_network_fault(world, kind, duration_nanos, rng);
             }
             FaultKind::Cut
             | FaultKind::Isolate
@@ -42,7 +42,7 @@ impl Faults {
             | FaultKind::Star
             | FaultKind::Chain => {
                 let links = links_to_close(kind, world.nodes.len(), node_index, rng);
-                self.close_links(world, kind, duration, links);
+                self.close_links(world, kind, duration_nanos, links);
             }
             FaultKind::Kill => {
                 self.kill(
@@ -51,30 +51,30 @@ impl Faults {
                         kind,
                         node_index,
                         keep: None,
-                        duration,
+                        duration: duration_nanos,
                     },
                     rng,
                 )?;
             }
             FaultKind::Powerloss => {
                 for node_index in 0..world.nodes.len() {
-                    let duration = duration / 2 + rng.below(duration);
+                    let duration_nanos = duration_nanos / 2 + rng.below(duration_nanos);
                     self.kill(
                         world,
                         Outage {
                             kind,
                             node_index,
                             keep: None,
-                            duration,
+                            duration: duration_nanos,
                         },
                         rng,
                     )?;
                 }
             }
             FaultKind::Pause | FaultKind::Slow | FaultKind::Skew => {
-                self.disturb_process(world, kind, node_index, duration, rng);
+                self.disturb_process(world, kind, node_index, duration_nanos, rng);
             }
-            _ => self.inject_disk_fault(world, kind, node_index, duration, rng),
+            _ => self.inject_disk_fault(world, kind, node_index, duration_nanos, rng),
         }
         Ok(())
     }
@@ -85,11 +85,11 @@ impl Faults {
         world: &mut dyn AnyWorld,
         kind: FaultKind,
         node_index: usize,
-        duration: u64,
+        duration_nanos: u64,
         rng: &mut Chance,
     ) {
         let node = &mut world.nodes[node_index];
-        let (text, repair) = match kind {
+        let (description, repair) = match kind {
             FaultKind::Pause if node.is_running() => {
                 node.pause_depth += 1;
                 (format!("{kind}"), Repair::Resume(node_index))
@@ -101,18 +101,18 @@ impl Faults {
             }
             FaultKind::Skew => {
                 // Stay within the 5 % drift that leases tolerate.
-                let rate = Clock::NORMAL_RATE - 50_000 + rng.below(100_001);
-                world.set_clock_rate(node_index, rate);
+                let clock_rate = Clock::NORMAL_RATE - 50_000 + rng.below(100_001);
+                world.set_clock_rate(node_index, clock_rate);
                 (
-                    format!("{kind} to {rate} millionths"),
+                    format!("{kind} to {clock_rate} millionths"),
                     Repair::ResetClock(node_index),
                 )
             }
             _ => return,
         };
-        world.trace_event(Some(node_index), || fault_event(text));
+        world.trace_event(Some(node_index), || fault_event(description));
         self.count_fault(kind);
-        self.schedule_repair(world, duration, repair);
+        self.schedule_repair(world, duration_nanos, repair);
     }
 
     fn inject_disk_fault(
@@ -120,7 +120,7 @@ impl Faults {
         world: &mut dyn AnyWorld,
         kind: FaultKind,
         node_index: usize,
-        duration: u64,
+        duration_nanos: u64,
         rng: &mut Chance,
     ) {
         let node = &mut world.nodes[node_index];
@@ -129,7 +129,7 @@ impl Faults {
                 // The critical moment is just after a batch, when messages have been sent but
                 // records are not yet durable. The fault is armed now, and counted when it fires.
                 node.batches_until_crash = rng.within(1..=4) as u32;
-                self.armed_crashes.push((node_index, kind, duration));
+                self.armed_crashes.push((node_index, kind, duration_nanos));
                 return;
             }
             FaultKind::Eio if node.is_running() => {
@@ -161,7 +161,7 @@ impl Faults {
         world.trace_event(Some(node_index), || fault_event(format!("{kind}")));
         self.count_fault(kind);
         if let Some(repair) = repair {
-            self.schedule_repair(world, duration, repair);
+            self.schedule_repair(world, duration_nanos, repair);
         }
     }
 
@@ -169,7 +169,7 @@ impl Faults {
         &mut self,
         world: &mut Environment,
         kind: FaultKind,
-        duration: u64,
+        duration_nanos: u64,
         rng: &mut Chance,
     ) {
         let config = &mut world.network.config;
@@ -203,13 +203,13 @@ impl Faults {
                     rng.pick(&(0..world.nodes.len()).collect::<Vec<_>>()),
                 ) && a != b
                 {
-                    let until = world.now + duration;
-                    world.network.clog(a, b, until);
+                    let clogged_until = world.now + duration_nanos;
+                    world.network.clog(a, b, clogged_until);
                 }
             }
         }
         let config = &world.network.config;
-        let text = format!(
+        let description = format!(
             "{kind}: drop {}{}, dup {}, reorder {}, {} times slower",
             config.drop,
             config
@@ -219,15 +219,15 @@ impl Faults {
             config.reorder,
             config.slower
         );
-        world.trace_event(None, || fault_event(text));
-        self.schedule_repair(world, duration, Repair::ResetNetwork(kind));
+        world.trace_event(None, || fault_event(description));
+        self.schedule_repair(world, duration_nanos, Repair::ResetNetwork(kind));
     }
 
     pub(super) fn close_links(
         &mut self,
         world: &mut dyn AnyWorld,
         kind: FaultKind,
-        duration: u64,
+        duration_nanos: u64,
         links: Vec<(usize, usize)>,
     ) {
         if links.is_empty() {
@@ -244,14 +244,14 @@ impl Faults {
             world.network.close(*from, *to);
         }
         world.trace_event(None, || {
-            let id = |node_index: &usize| node_name(*node_index);
+            let name_of = |node_index: &usize| node_name(*node_index);
             let links: Vec<_> = links
                 .iter()
-                .map(|(a, b)| format!("{}→{}", id(a), id(b)))
+                .map(|(a, b)| format!("{}→{}", name_of(a), name_of(b)))
                 .collect();
             fault_event(format!("{kind} closes {}", links.join(" ")))
         });
-        self.schedule_repair(world, duration, Repair::OpenLinks(links));
+        self.schedule_repair(world, duration_nanos, Repair::OpenLinks(links));
     }
 
     /// Crashes a node and counts the fault. `torn` and `lost` are instead counted by what the disk
@@ -277,17 +277,18 @@ impl Faults {
         self.schedule_repair(world, duration, Repair::Restart(node_index));
         // Notify a random subset of the peers.
         let lost_node = world.nodes[node_index].id;
-        for other in 0..world.nodes.len() {
-            if other != node_index && rng.one_in(1, 2) && world.nodes[other].is_running() {
-                world.report_unreachable(other, lost_node)?;
+        for peer_index in 0..world.nodes.len() {
+            if peer_index != node_index && rng.one_in(1, 2) && world.nodes[peer_index].is_running()
+            {
+                world.report_unreachable(peer_index, lost_node)?;
             }
         }
         Ok(())
     }
 }
 
-pub(super) fn fault_event(text: String) -> What {
-    What::Fault(text)
+pub(super) fn fault_event(description: String) -> What {
+    What::Fault(description)
 }
 
 fn node_name(node_index: usize) -> String {
@@ -305,8 +306,8 @@ fn links_to_close(
         return Vec::new();
     }
     if kind == FaultKind::Cut {
-        let other = (node_index + 1 + rng.below(node_count as u64 - 1) as usize) % node_count;
-        return vec![(node_index, other), (other, node_index)];
+        let peer_index = (node_index + 1 + rng.below(node_count as u64 - 1) as usize) % node_count;
+        return vec![(node_index, peer_index), (peer_index, node_index)];
     }
     // `isolate` separates one node, or a part of the cluster, from the rest.
     let isolated_count = 1 + rng.below(node_count as u64 / 2) as usize;
@@ -330,11 +331,11 @@ fn all_links(node_count: usize) -> impl Iterator<Item = (usize, usize)> {
 
 /// Picks the leader half of the time, and otherwise a random node.
 fn pick_target(world: &dyn AnyWorld, rng: &mut Chance) -> usize {
-    let random_node = rng.below(world.nodes.len() as u64) as usize;
+    let random_index = rng.below(world.nodes.len() as u64) as usize;
     if rng.one_in(1, 2) {
-        return random_node;
+        return random_index;
     }
-    presumed_leader(world).unwrap_or(random_node)
+    presumed_leader(world).unwrap_or(random_index)
 }
 
 /// The node that most running nodes consider the leader.

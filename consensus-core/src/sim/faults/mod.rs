@@ -115,13 +115,13 @@ impl Callback {
         tag << 56 | payload
     }
 
-    pub(crate) fn decode(word: u64) -> Self {
-        let payload = word as u32;
-        match word >> 56 {
+    pub(crate) fn decode(encoded_callback: u64) -> Self {
+        let payload = encoded_callback as u32;
+        match encoded_callback >> 56 {
             1 => Self::Inject(payload),
             2 => Self::Heal(payload),
             3 => Self::Client(payload),
-            4 => Self::Timeout((word >> 32) as u32 & 0xff_ffff, payload),
+            4 => Self::Timeout((encoded_callback >> 32) as u32 & 0xff_ffff, payload),
             6 => Self::Operator,
             _ => Self::Deadline(payload),
         }
@@ -140,14 +140,14 @@ impl Faults {
                 1..=6 => rng.one_in(2, 5),
                 _ => true,
             };
-            let interval = rng.within(100 * NANOS_PER_MS..=4_000 * NANOS_PER_MS);
-            let duration = rng.within(5 * NANOS_PER_MS..=1_500 * NANOS_PER_MS);
+            let interval_nanos = rng.within(100 * NANOS_PER_MS..=4_000 * NANOS_PER_MS);
+            let duration_nanos = rng.within(5 * NANOS_PER_MS..=1_500 * NANOS_PER_MS);
             if is_enabled && kinds.contains(&kind) {
                 sources.push(FaultSource {
                     kind,
-                    mean_initial_delay: interval,
-                    mean_interval: interval,
-                    mean_duration: duration,
+                    mean_initial_delay: interval_nanos,
+                    mean_interval: interval_nanos,
+                    mean_duration: duration_nanos,
                     rng,
                 });
             }
@@ -164,16 +164,16 @@ impl Faults {
         }
     }
 
-    /// Makes faults of `kinds` begin early and last longer than `minimum`, with as much time
+    /// Makes faults of `kinds` begin early and last longer than `duration_min`, with as much time
     /// between them.
-    pub(crate) fn prolong(&mut self, kinds: &[FaultKind], minimum: Duration) {
-        let nanos = u64::try_from(minimum.as_nanos()).unwrap_or(u64::MAX);
+    pub(crate) fn prolong(&mut self, kinds: &[FaultKind], duration_min: Duration) {
+        let nanos = u64::try_from(duration_min.as_nanos()).unwrap_or(u64::MAX);
         for source in &mut self.sources {
             if kinds.contains(&source.kind) {
                 source.mean_initial_delay /= 8;
                 source.mean_interval = source.mean_interval.saturating_add(nanos);
                 source.mean_duration = source.mean_duration.saturating_add(nanos);
-                self.min_linger = minimum;
+                self.min_linger = duration_min;
             }
         }
     }
@@ -198,31 +198,35 @@ impl Faults {
         *self.injected_counts.entry(kind).or_default() += 1;
     }
 
-    fn schedule_repair(&mut self, world: &mut Environment, delay: u64, repair: Repair) {
+    fn schedule_repair(&mut self, world: &mut Environment, delay_nanos: u64, repair: Repair) {
         let callback = Callback::Heal(self.repairs.len() as u32);
         self.repairs.push(Some(repair));
         world.call_at(
-            Time::from_nanos(world.now + delay.max(1)),
+            Time::from_nanos(world.now + delay_nanos.max(1)),
             callback.encode(),
         );
     }
 
-    /// Injects a fault from the source `index`, and schedules its next one.
-    pub(crate) fn inject(&mut self, world: &mut dyn AnyWorld, index: u32) -> Result<(), Violation> {
+    /// Injects a fault from the source `source_index`, and schedules its next one.
+    pub(crate) fn inject(
+        &mut self,
+        world: &mut dyn AnyWorld,
+        source_index: u32,
+    ) -> Result<(), Violation> {
         if self.is_frozen {
             return Ok(());
         }
-        let Some(source) = self.sources.get_mut(index as usize) else {
+        let Some(source) = self.sources.get_mut(source_index as usize) else {
             return Ok(());
         };
         let (kind, mut rng) = (source.kind, source.rng.clone());
         let next_at =
             Time::from_nanos(world.now + NANOS_PER_MS + rng.exponential(source.mean_interval));
         // A minimum, so that a fault lasts long enough to matter.
-        let duration = source.mean_duration / 4 + rng.exponential(source.mean_duration);
-        world.call_at(next_at, Callback::Inject(index).encode());
-        let result = self.inject_fault(world, kind, duration, &mut rng);
-        self.sources[index as usize].rng = rng;
+        let duration_nanos = source.mean_duration / 4 + rng.exponential(source.mean_duration);
+        world.call_at(next_at, Callback::Inject(source_index).encode());
+        let result = self.inject_fault(world, kind, duration_nanos, &mut rng);
+        self.sources[source_index as usize].rng = rng;
         result
     }
 
@@ -239,7 +243,7 @@ impl Faults {
         else {
             return Ok(());
         };
-        let (_, kind, duration) = self.armed_crashes.swap_remove(position);
+        let (_, kind, duration_nanos) = self.armed_crashes.swap_remove(position);
         if self.is_frozen {
             return Ok(());
         }
@@ -252,8 +256,8 @@ impl Faults {
             _ => Keep::Synced,
         };
         // Half of the time, restart the node while its messages are still in flight.
-        let duration = if rng.one_in(1, 2) {
-            duration
+        let duration_nanos = if rng.one_in(1, 2) {
+            duration_nanos
         } else {
             rng.within(1..=5 * NANOS_PER_MS)
         };
@@ -261,7 +265,7 @@ impl Faults {
             kind,
             node_index,
             keep: Some(keep),
-            duration,
+            duration: duration_nanos,
         };
         let result = self.kill(world, outage, &mut rng);
         self.restart_rng = rng;
@@ -301,12 +305,13 @@ impl Faults {
         {
             return;
         }
-        let others = (0..world.nodes.len()).filter(|other| *other != node_index);
-        let links = others.flat_map(|other| [(node_index, other), (other, node_index)]);
-        let duration = self
+        let peer_indexes = (0..world.nodes.len()).filter(|peer_index| *peer_index != node_index);
+        let links = peer_indexes
+            .flat_map(|peer_index| [(node_index, peer_index), (peer_index, node_index)]);
+        let duration_nanos = self
             .restart_rng
             .within(100 * NANOS_PER_MS..=1_500 * NANOS_PER_MS);
-        self.close_links(world, FaultKind::Isolate, duration, links.collect());
+        self.close_links(world, FaultKind::Isolate, duration_nanos, links.collect());
     }
 
     /// Schedules the restart of a node that has stopped by itself.
@@ -318,17 +323,25 @@ impl Faults {
     ) {
         self.count_fault(kind);
         if !self.is_frozen {
-            let delay = self.restart_rng.within(NANOS_PER_MS..=1_000 * NANOS_PER_MS);
-            self.schedule_repair(world, delay, Repair::Restart(node_index));
+            let delay_nanos = self.restart_rng.within(NANOS_PER_MS..=1_000 * NANOS_PER_MS);
+            self.schedule_repair(world, delay_nanos, Repair::Restart(node_index));
         }
     }
 
-    /// Applies the scheduled repair `index`.
-    pub(crate) fn heal(&mut self, world: &mut dyn AnyWorld, index: u32) -> Result<(), Violation> {
+    /// Applies the scheduled repair `repair_index`.
+    pub(crate) fn heal(
+        &mut self,
+        world: &mut dyn AnyWorld,
+        repair_index: u32,
+    ) -> Result<(), Violation> {
         if self.is_frozen {
             return Ok(());
         }
-        let Some(repair) = self.repairs.get_mut(index as usize).and_then(Option::take) else {
+        let Some(repair) = self
+            .repairs
+            .get_mut(repair_index as usize)
+            .and_then(Option::take)
+        else {
             return Ok(());
         };
         match repair {
@@ -368,16 +381,16 @@ impl Faults {
         Ok(())
     }
 
-    /// Starts the liveness phase: heals `core`, and leaves all other faults in place forever.
+    /// Starts the liveness phase: heals `core_nodes`, and leaves all other faults in place forever.
     pub(crate) fn freeze(
         &mut self,
         world: &mut dyn AnyWorld,
-        core: &[usize],
+        core_nodes: &[usize],
     ) -> Result<(), Violation> {
         self.is_frozen = true;
         world.crash_rng = None;
-        world.network.protect(core);
-        for &node_index in core {
+        world.network.protect(core_nodes);
+        for &node_index in core_nodes {
             let node = &mut world.nodes[node_index];
             node.processing_delay = 0;
             node.disk.extra_latency = 0;
@@ -396,17 +409,17 @@ impl Faults {
     /// Adds the faults that the network and the disks counted.
     pub(crate) fn collect_counts(&mut self, world: &dyn AnyWorld) {
         let fault_counts = world.network.fault_counts;
-        let (lost, torn) = world.loss_counts;
-        for (kind, times) in [
+        let (lost_count, torn_count) = world.loss_counts;
+        for (kind, count) in [
             (FaultKind::Drop, fault_counts.dropped),
             (FaultKind::Dup, fault_counts.duplicated),
             (FaultKind::Reorder, fault_counts.reordered),
             (FaultKind::Delay, fault_counts.delayed),
-            (FaultKind::Lost, lost),
-            (FaultKind::Torn, torn),
+            (FaultKind::Lost, lost_count),
+            (FaultKind::Torn, torn_count),
         ] {
-            if times > 0 {
-                *self.injected_counts.entry(kind).or_default() += times;
+            if count > 0 {
+                *self.injected_counts.entry(kind).or_default() += count;
             }
         }
     }

@@ -55,7 +55,7 @@ pub(super) fn run_hosts(
         );
     }
     let (initial_members, members) = match first_nodes(initial_count)
-        .and_then(|initial| Ok((initial, first_nodes(node_count)?)))
+        .and_then(|initial_members| Ok((initial_members, first_nodes(node_count)?)))
     {
         Ok(member_sets) => member_sets,
         Err(e) => return configuration_failure(outcome, &e),
@@ -129,7 +129,7 @@ struct Hosts<'a> {
     faults: Faults,
     machines: Vec<(MachineState, SharedLog)>,
     /// Each group's counts of lost and torn writes as of its last crash.
-    losses: Vec<(u64, u64)>,
+    loss_counts_by_group: Vec<(u64, u64)>,
     /// Groups that have changed, and whose faults, clients and neighbours have yet to react.
     changed_groups: VecDeque<usize>,
     /// The group whose turn it is, or was last.
@@ -143,10 +143,10 @@ struct Hosts<'a> {
 
 impl<'a> Hosts<'a> {
     fn new(groups: Vec<PhaseRunner<'a>>, faults: Faults, rng: Chance) -> Self {
-        let machine = |node| (MachineState::from_node(node), SharedLog::new(groups.len()));
+        let new_machine = |node| (MachineState::from_node(node), SharedLog::new(groups.len()));
         Self {
-            machines: groups[0].world.nodes.iter().map(machine).collect(),
-            losses: alloc::vec![(0, 0); groups.len()],
+            machines: groups[0].world.nodes.iter().map(new_machine).collect(),
+            loss_counts_by_group: alloc::vec![(0, 0); groups.len()],
             groups,
             faults,
             changed_groups: VecDeque::new(),
@@ -168,9 +168,9 @@ impl<'a> Hosts<'a> {
     ) -> Result<(), Violation> {
         let group_count = self.groups.len();
         for group in 0..group_count {
-            let later_groups = (group_count - 1 - group) as u64;
+            let later_group_count = (group_count - 1 - group) as u64;
             let group_settings = Settings {
-                operations: (settings.operations + later_groups) / group_count as u64,
+                operations: (settings.operations + later_group_count) / group_count as u64,
                 ..settings.clone()
             };
             self.current_group = Some(group);
@@ -181,34 +181,38 @@ impl<'a> Hosts<'a> {
             .schedule_first_faults(&mut *self.groups[0].world);
         self.run_until(Phase::Lingering)?;
         let first_group = &self.groups[0];
-        let has_quorums = |core: &[usize]| self.groups.iter().all(|group| group.has_quorums(core));
-        let core = match first_group.operator {
+        let has_quorums = |core_nodes: &[usize]| {
+            self.groups
+                .iter()
+                .all(|group| group.has_quorums(core_nodes))
+        };
+        let core_nodes = match first_group.operator {
             Some(_) => choose_core(seed, first_group.intact_nodes(), &has_quorums),
             None => first_group.draw_core(seed),
         };
-        self.heal(&core, &mut |runner| {
-            runner.begin_liveness(core.clone(), settings)
+        self.heal(&core_nodes, &mut |runner| {
+            runner.begin_liveness(core_nodes.clone(), settings)
         })?;
         self.run_until(Phase::Finished)?;
         for (group, runner) in self.groups.iter_mut().enumerate() {
             self.current_group = Some(group);
-            for (property, checks) in runner.check_run(settings)? {
-                *outcome.checks.entry(property).or_default() += checks;
+            for (property, check_count) in runner.check_run(settings)? {
+                *outcome.checks.entry(property).or_default() += check_count;
             }
         }
         Ok(())
     }
 
-    /// Calls `heal` for every group, after which only the machines of `core` have to work.
+    /// Calls `heal` for every group, after which only the machines of `core_nodes` have to work.
     fn heal(
         &mut self,
-        core: &[usize],
+        core_nodes: &[usize],
         heal: &mut dyn FnMut(&mut PhaseRunner<'a>) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
         // The other machines go down in all groups together, with one prefix of the shared log.
         let has_operator = self.groups[0].operator.is_some();
-        for node_index in
-            (0..self.machines.len()).filter(|node_index| has_operator && !core.contains(node_index))
+        for node_index in (0..self.machines.len())
+            .filter(|node_index| has_operator && !core_nodes.contains(node_index))
         {
             self.hold_down(0, node_index)?;
         }
@@ -237,8 +241,8 @@ impl<'a> Hosts<'a> {
                     return Ok(());
                 }
                 self.hold_down(group, node_index)?;
-                for other in 0..group_count {
-                    self.run_turn(other, &mut |runner| runner.lose_disk(node_index))?;
+                for other_group in 0..group_count {
+                    self.run_turn(other_group, &mut |runner| runner.lose_disk(node_index))?;
                 }
                 self.apply_change(group, &mut |world| world.release(node_index))
             }
@@ -277,7 +281,7 @@ impl<'a> Hosts<'a> {
             Ok(())
         })?;
         let callback = match step {
-            Step::Called(word) => Some(Callback::decode(word)),
+            Step::Called(encoded_callback) => Some(Callback::decode(encoded_callback)),
             Step::Event | Step::Idle => None,
         };
         if let Some(Callback::Inject(_)) = callback {
@@ -288,15 +292,15 @@ impl<'a> Hosts<'a> {
         self.run_turn(group, &mut |runner| runner.handle_step(step))?;
         if let Some(Callback::Inject(_) | Callback::Heal(_)) = callback {
             let network = self.groups[group].world.network.clone();
-            for other in &mut self.groups {
-                other.world.network.copy_faults_from(&network);
+            for other_group in &mut self.groups {
+                other_group.world.network.copy_faults_from(&network);
             }
         }
         self.propagate_machine_state(group)?;
         self.serve_operator(group)?;
         for (node_index, unreachable_peer) in self.groups[0].world.take_unreachable_reports() {
-            for other in 1..self.groups.len() {
-                self.apply_change(other, &mut |world| {
+            for other_group in 1..self.groups.len() {
+                self.apply_change(other_group, &mut |world| {
                     world.report_unreachable(node_index, unreachable_peer)
                 })?;
             }
@@ -318,34 +322,38 @@ impl<'a> Hosts<'a> {
             let world: &mut Environment = &mut self.groups[group].world;
             let (node, (previous_state, log)) =
                 (&world.nodes[node_index], &mut self.machines[node_index]);
-            let (machine, synced) = (MachineState::from_node(node), node.disk.synced_lsn());
-            if machine == *previous_state && synced <= log.synced(group) {
+            let (machine_state, synced_lsn) =
+                (MachineState::from_node(node), node.disk.synced_lsn());
+            if machine_state == *previous_state && synced_lsn <= log.synced_lsn(group) {
                 continue;
             }
-            if previous_state.is_up && !machine.is_up {
+            if previous_state.is_up && !machine_state.is_up {
                 let (_, may_tear) = world.crash_damage;
                 let has_lost =
-                    mem::replace(&mut self.losses[group], world.loss_counts) != world.loss_counts;
-                let draw_surviving_count = |in_doubt| match may_tear {
-                    true if self.rng.one_in(1, 2) => self.rng.within(0..=in_doubt),
-                    false if !has_lost => in_doubt,
+                    mem::replace(&mut self.loss_counts_by_group[group], world.loss_counts)
+                        != world.loss_counts;
+                let draw_surviving_count = |in_doubt_count| match may_tear {
+                    true if self.rng.one_in(1, 2) => self.rng.within(0..=in_doubt_count),
+                    false if !has_lost => in_doubt_count,
                     _ => 0,
                 };
                 // Count the fault once, however many groups it affects.
-                if log.crash(group, synced, draw_surviving_count) && !has_lost {
+                if log.crash(group, synced_lsn, draw_surviving_count) && !has_lost {
                     world.loss_counts.1 += 1;
-                    self.losses[group] = world.loss_counts;
+                    self.loss_counts_by_group[group] = world.loss_counts;
                 }
             } else {
-                log.sync(group, synced);
+                log.sync(group, synced_lsn);
             }
-            *previous_state = machine;
-            for other in 0..self.groups.len() {
-                let node = &self.groups[other].world.nodes[node_index];
-                let synced = self.machines[node_index].1.synced(other);
-                if MachineState::from_node(node) != machine || node.disk.synced_lsn() < synced {
-                    self.apply_change(other, &mut |world| {
-                        machine.apply_to(world, node_index, synced)
+            *previous_state = machine_state;
+            for other_group in 0..self.groups.len() {
+                let node = &self.groups[other_group].world.nodes[node_index];
+                let synced_lsn = self.machines[node_index].1.synced_lsn(other_group);
+                if MachineState::from_node(node) != machine_state
+                    || node.disk.synced_lsn() < synced_lsn
+                {
+                    self.apply_change(other_group, &mut |world| {
+                        machine_state.apply_to(world, node_index, synced_lsn)
                     })?;
                 }
             }

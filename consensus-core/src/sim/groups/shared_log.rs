@@ -23,7 +23,7 @@ impl SharedLog {
     }
 
     /// The newest durable record of `group`.
-    pub(super) fn synced(&self, group: usize) -> Lsn {
+    pub(super) fn synced_lsn(&self, group: usize) -> Lsn {
         self.synced_lsns[group]
     }
 
@@ -36,9 +36,9 @@ impl SharedLog {
         }
     }
 
-    /// Marks the records of `group` up to `upto` as durable, along with all earlier writes.
-    pub(super) fn sync(&mut self, group: usize, upto: Lsn) {
-        while self.synced_lsns[group] < upto
+    /// Marks the records of `group` up to `last_lsn` as durable, along with all earlier writes.
+    pub(super) fn sync(&mut self, group: usize, last_lsn: Lsn) {
+        while self.synced_lsns[group] < last_lsn
             && let Some((writer, lsn)) = self.unsynced_records.pop_front()
         {
             self.synced_lsns[writer] = lsn;
@@ -47,7 +47,7 @@ impl SharedLog {
 
     /// Applies a crash in which `group` kept its records up to `last_kept`. The log ends somewhere
     /// before that group's next record: `draw_survivors` receives the number of other groups' records in
-    /// between, and returns how many survive. These count as [synced](Self::synced). Returns
+    /// between, and returns how many survive. These count as [synced](Self::synced_lsn). Returns
     /// whether any record was lost.
     pub(super) fn crash(
         &mut self,
@@ -76,31 +76,33 @@ mod tests {
     /// Written in the order a1 b1 a2 b2 b3 c1 a3 c2.
     fn interleaved_log() -> SharedLog {
         let mut log = SharedLog::new(3);
-        for (group, last) in [(0, 1), (1, 1), (0, 2), (1, 3), (2, 1), (0, 3), (2, 2)] {
-            log.write(group, Lsn(last));
+        for (group, last_lsn) in [(0, 1), (1, 1), (0, 2), (1, 3), (2, 1), (0, 3), (2, 2)] {
+            log.write(group, Lsn(last_lsn));
         }
         log
     }
 
-    fn synced(log: &SharedLog) -> [u64; 3] {
-        [0, 1, 2].map(|group| log.synced(group).0)
+    fn synced_lsns(log: &SharedLog) -> [u64; 3] {
+        [0, 1, 2].map(|group| log.synced_lsn(group).0)
     }
 
     #[test]
     fn sync_covers_the_earlier_writes_of_every_group_and_no_later_one() {
         let mut log = interleaved_log();
         log.sync(2, Lsn(1));
-        assert_eq!(synced(&log), [2, 3, 1]);
+        assert_eq!(synced_lsns(&log), [2, 3, 1]);
         log.sync(1, Lsn(2));
-        assert_eq!(synced(&log), [2, 3, 1]);
+        assert_eq!(synced_lsns(&log), [2, 3, 1]);
     }
 
     #[test]
     fn crash_leaves_any_prefix_consistent_with_the_records_one_group_kept() {
-        let crash_keeping = |surviving| {
+        let crash_keeping = |surviving_count| {
             let mut log = interleaved_log();
-            assert!(log.crash(0, Lsn(2), |in_doubt| in_doubt.min(surviving)));
-            synced(&log)
+            assert!(log.crash(0, Lsn(2), |in_doubt_count| {
+                in_doubt_count.min(surviving_count)
+            }));
+            synced_lsns(&log)
         };
         assert_eq!(
             [0, 1, 2, 9].map(crash_keeping),
@@ -112,10 +114,10 @@ mod tests {
     fn lsns_of_lost_records_are_reused() {
         let mut log = interleaved_log();
         log.crash(1, Lsn(1), |in_doubt_count| in_doubt_count);
-        assert_eq!(synced(&log), [2, 1, 0]);
+        assert_eq!(synced_lsns(&log), [2, 1, 0]);
         log.write(2, Lsn(1));
         log.write(1, Lsn(2));
         log.sync(1, Lsn(2));
-        assert_eq!(synced(&log), [2, 2, 1]);
+        assert_eq!(synced_lsns(&log), [2, 2, 1]);
     }
 }

@@ -23,10 +23,10 @@ struct Progress {
     /// Empty until the coordinator has reported the transaction's ID.
     participants: Vec<NodeId>,
     /// Participants that have voted yes or read-only.
-    consenting: BTreeSet<NodeId>,
+    consenting_nodes: BTreeSet<NodeId>,
     /// Participants that hold prepared writes. An outcome has no effect on the others, which may be
     /// told to roll back the work of a duplicate request.
-    prepared: BTreeSet<NodeId>,
+    prepared_nodes: BTreeSet<NodeId>,
     /// The first outcome, and the node that reached it.
     outcome: Option<(Outcome, NodeId)>,
 }
@@ -50,19 +50,19 @@ impl History {
                     Vote::No { .. } => return,
                 };
                 let progress = self.progress(*transaction);
-                if progress.consenting.insert(node) && has_writes {
-                    progress.prepared.insert(node);
+                if progress.consenting_nodes.insert(node) && has_writes {
+                    progress.prepared_nodes.insert(node);
                 }
             }
             // An operator's heuristic decision is exempt from the guarantees.
             Request::Done { transaction, .. } | Request::DecideByHand { transaction, .. } => {
-                self.progress(*transaction).prepared.remove(&node);
+                self.progress(*transaction).prepared_nodes.remove(&node);
             }
             _ => {}
         }
     }
 
-    pub(super) fn on_event(&mut self, node: NodeId, event: &Event, verdict: &mut CheckResults) {
+    pub(super) fn on_event(&mut self, node: NodeId, event: &Event, results: &mut CheckResults) {
         let (transaction, outcome) = match *event {
             Event::Started { token, transaction } => {
                 let participants = self.pending_participants.remove(&(node, token));
@@ -79,18 +79,18 @@ impl History {
             _ => return,
         };
         let progress = self.progress(transaction);
-        if !matches!(event, Event::Ended { .. }) && !progress.prepared.contains(&node) {
+        if !matches!(event, Event::Ended { .. }) && !progress.prepared_nodes.contains(&node) {
             return;
         }
         let (first_outcome, first_node) = *progress.outcome.get_or_insert((outcome, node));
-        verdict.check("contract_agreement", outcome == first_outcome, || {
+        results.check("contract_agreement", outcome == first_outcome, || {
             format!(
                 "{transaction}: {first_outcome:?} at node {first_node}, {outcome:?} at node {node}"
             )
         });
         if outcome == Outcome::Commit && !progress.participants.is_empty() {
-            let consents = |participant| progress.consenting.contains(participant);
-            verdict.check(
+            let consents = |participant| progress.consenting_nodes.contains(participant);
+            results.check(
                 "contract_validity",
                 progress.participants.iter().all(consents),
                 || {

@@ -37,12 +37,12 @@ impl History {
         }
     }
 
-    pub(super) fn on_event(&mut self, node: NodeId, event: &Event, verdict: &mut CheckResults) {
+    pub(super) fn on_event(&mut self, node: NodeId, event: &Event, results: &mut CheckResults) {
         match event {
-            Event::Committed(run) => self.on_commit(node, run, verdict),
+            Event::Committed(run) => self.on_commit(node, run, results),
             Event::ReadReady { token, index } => {
                 if let Some(commit_index) = self.pending_reads.remove(&(node, *token)) {
-                    verdict.check("contract_freshness", *index >= commit_index, || {
+                    results.check("contract_freshness", *index >= commit_index, || {
                         format!("node {node} reads at {index} after {commit_index} was committed")
                     });
                 }
@@ -51,11 +51,11 @@ impl History {
         }
     }
 
-    fn on_commit(&mut self, node: NodeId, run: &Run, verdict: &mut CheckResults) {
+    fn on_commit(&mut self, node: NodeId, run: &Run, results: &mut CheckResults) {
         for (index, payload) in (run.first().0..).map(Index).zip(run.iter()) {
             let entry_digest = digest(&(run.kind(), payload));
             if let Some((known_digest, first_node)) = self.entries.get(&index) {
-                verdict.check("contract_agreement", entry_digest == *known_digest, || {
+                results.check("contract_agreement", entry_digest == *known_digest, || {
                     format!(
                         "nodes {first_node} and {node} commit different entries at index {index}"
                     )
@@ -65,11 +65,11 @@ impl History {
             self.entries.insert(index, (entry_digest, node));
             if run.kind() == EntryKind::Command {
                 self.last_command = self.last_command.max(index);
-                let proposals = self.uncommitted_counts.entry(entry_digest).or_default();
-                verdict.check("contract_validity", *proposals > 0, || {
+                let uncommitted_count = self.uncommitted_counts.entry(entry_digest).or_default();
+                results.check("contract_validity", *uncommitted_count > 0, || {
                     format!("the command at {index} is committed more often than it was proposed")
                 });
-                *proposals = proposals.saturating_sub(1);
+                *uncommitted_count = uncommitted_count.saturating_sub(1);
             }
         }
     }

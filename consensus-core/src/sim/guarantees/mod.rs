@@ -22,21 +22,25 @@ pub(crate) struct GuaranteeChecker {
     log: log::History,
     register: register::History,
     commit: commit::History,
-    verdict: CheckResults,
+    results: CheckResults,
 }
 
 #[derive(Default)]
 struct CheckResults {
     /// How often each property was checked.
-    checks: Vec<(&'static str, u64)>,
+    check_counts: Vec<(&'static str, u64)>,
     first_violation: Option<Violation>,
 }
 
 impl CheckResults {
     fn check(&mut self, property: &'static str, holds: bool, detail: impl FnOnce() -> String) {
-        match self.checks.iter_mut().find(|(name, _)| *name == property) {
+        match self
+            .check_counts
+            .iter_mut()
+            .find(|(name, _)| *name == property)
+        {
             Some((_, count)) => *count += 1,
-            None => self.checks.push((property, 1)),
+            None => self.check_counts.push((property, 1)),
         }
         if !holds && self.first_violation.is_none() {
             self.first_violation = Some(Violation {
@@ -50,22 +54,32 @@ impl CheckResults {
 impl GuaranteeChecker {
     pub(crate) fn on_request<A: Algorithm>(&mut self, node: NodeId, request: &A::Request) {
         match A::Service::contract_types() {
-            Some(ContractTypes::Log(cast, _)) => self.log.on_request(node, cast(request)),
-            Some(ContractTypes::Register(cast, _)) => self.register.on_request(node, cast(request)),
-            Some(ContractTypes::Commit(cast, _)) => self.commit.on_request(node, cast(request)),
+            Some(ContractTypes::Log(as_contract_request, _)) => {
+                self.log.on_request(node, as_contract_request(request))
+            }
+            Some(ContractTypes::Register(as_contract_request, _)) => {
+                self.register.on_request(node, as_contract_request(request))
+            }
+            Some(ContractTypes::Commit(as_contract_request, _)) => {
+                self.commit.on_request(node, as_contract_request(request))
+            }
             None => {}
         }
     }
 
     pub(crate) fn on_event<A: Algorithm>(&mut self, node: NodeId, event: &A::Event) {
-        let verdict = &mut self.verdict;
+        let results = &mut self.results;
         match A::Service::contract_types() {
-            Some(ContractTypes::Log(_, cast)) => self.log.on_event(node, cast(event), verdict),
-            Some(ContractTypes::Register(_, cast)) => {
-                self.register.on_event(node, cast(event), verdict)
+            Some(ContractTypes::Log(_, as_contract_event)) => {
+                self.log.on_event(node, as_contract_event(event), results)
             }
-            Some(ContractTypes::Commit(_, cast)) => {
-                self.commit.on_event(node, cast(event), verdict)
+            Some(ContractTypes::Register(_, as_contract_event)) => {
+                self.register
+                    .on_event(node, as_contract_event(event), results)
+            }
+            Some(ContractTypes::Commit(_, as_contract_event)) => {
+                self.commit
+                    .on_event(node, as_contract_event(event), results)
             }
             None => {}
         }
@@ -78,9 +92,9 @@ impl GuaranteeChecker {
 
     /// How often each guarantee was checked, or the first violation.
     pub(crate) fn verdict(&self) -> Result<&[(&'static str, u64)], Violation> {
-        match &self.verdict.first_violation {
+        match &self.results.first_violation {
             Some(violation) => Err(violation.clone()),
-            None => Ok(&self.verdict.checks),
+            None => Ok(&self.results.check_counts),
         }
     }
 }

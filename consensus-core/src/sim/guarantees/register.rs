@@ -22,8 +22,8 @@ pub(super) struct History {
 /// Values are stored as digests.
 #[derive(Default)]
 struct Register {
-    proposed: BTreeSet<(Version, u64)>,
-    chosen: BTreeMap<Version, u64>,
+    proposed_values: BTreeSet<(Version, u64)>,
+    chosen_values: BTreeMap<Version, u64>,
 }
 
 impl History {
@@ -37,10 +37,12 @@ impl History {
                 instance, value, ..
             } => {
                 let proposal = (instance.version, digest(value));
-                self.register(&instance.key).proposed.insert(proposal);
+                self.register(&instance.key)
+                    .proposed_values
+                    .insert(proposal);
             }
             Request::Read { token, key } => {
-                let newest_version = self.register(key).chosen.keys().next_back().copied();
+                let newest_version = self.register(key).chosen_values.keys().next_back().copied();
                 self.pending_reads
                     .insert((node, *token), newest_version.unwrap_or_default());
             }
@@ -48,11 +50,11 @@ impl History {
         }
     }
 
-    pub(super) fn on_event(&mut self, node: NodeId, event: &Event, verdict: &mut CheckResults) {
+    pub(super) fn on_event(&mut self, node: NodeId, event: &Event, results: &mut CheckResults) {
         match event {
             Event::Chosen {
                 instance, value, ..
-            } => self.on_chosen(node, &instance.key, instance.version, value, verdict),
+            } => self.on_chosen(node, &instance.key, instance.version, value, results),
             Event::Newest {
                 token,
                 key,
@@ -60,12 +62,12 @@ impl History {
                 value,
             } => {
                 if let Some(chosen_version) = self.pending_reads.remove(&(node, *token)) {
-                    verdict.check("contract_freshness", *version >= chosen_version, || {
+                    results.check("contract_freshness", *version >= chosen_version, || {
                         format!("node {node} reads {version:?} of {key:?} after {chosen_version:?}")
                     });
                 }
                 if version.0 > 0 {
-                    self.on_chosen(node, key, *version, value, verdict);
+                    self.on_chosen(node, key, *version, value, results);
                 }
             }
             _ => {}
@@ -78,15 +80,18 @@ impl History {
         key: &Key,
         version: Version,
         value: &Bytes,
-        verdict: &mut CheckResults,
+        results: &mut CheckResults,
     ) {
         let (register, value_digest) = (self.register(key), digest(value));
-        let was_proposed = register.proposed.contains(&(version, value_digest));
-        verdict.check("contract_validity", was_proposed, || {
+        let was_proposed = register.proposed_values.contains(&(version, value_digest));
+        results.check("contract_validity", was_proposed, || {
             format!("node {node} learns a value that was not proposed for {version:?} of {key:?}")
         });
-        let first_digest = *register.chosen.entry(version).or_insert(value_digest);
-        verdict.check("contract_agreement", value_digest == first_digest, || {
+        let first_digest = *register
+            .chosen_values
+            .entry(version)
+            .or_insert(value_digest);
+        results.check("contract_agreement", value_digest == first_digest, || {
             format!("node {node} learns a second value for {version:?} of {key:?}")
         });
     }

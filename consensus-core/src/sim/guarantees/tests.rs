@@ -16,23 +16,23 @@ const FRESHNESS: Option<&str> = Some("contract_freshness");
 fn a_log_commits_one_proposed_command_per_index_and_reads_after_it() {
     use replicated_log::{Event, Request};
     let violated_property = |second_commit: (u64, &str), read_index| {
-        let (mut history, mut verdict) = (log::History::default(), CheckResults::default());
+        let (mut history, mut results) = (log::History::default(), CheckResults::default());
         for command in [b"a", b"b"] {
             let (token, commands) = (None, Commands::one(command));
             history.on_request(NodeId(1), &Request::Propose { token, commands });
         }
         for (node, (index, command)) in [(1, (1, "a")), (2, second_commit)] {
-            let place = Place {
+            let position = Place {
                 first: Index(index),
                 ..Place::default()
             };
-            let run = Commands::one(command.as_bytes()).place(place);
-            history.on_event(NodeId(node), &Event::Committed(run), &mut verdict);
+            let run = Commands::one(command.as_bytes()).place(position);
+            history.on_event(NodeId(node), &Event::Committed(run), &mut results);
         }
         let (token, index) = (Token(1), Index(read_index));
         history.on_request(NodeId(1), &Request::Read { token });
-        history.on_event(NodeId(1), &Event::ReadReady { token, index }, &mut verdict);
-        Some(verdict.first_violation?.property)
+        history.on_event(NodeId(1), &Event::ReadReady { token, index }, &mut results);
+        Some(results.first_violation?.property)
     };
     assert_eq!(violated_property((1, "a"), 1), None);
     assert_eq!(violated_property((1, "b"), 1), AGREEMENT);
@@ -44,7 +44,7 @@ fn a_log_commits_one_proposed_command_per_index_and_reads_after_it() {
 fn a_register_returns_its_newest_chosen_value() {
     use registers::{Event, Instance, Request, Version};
     let violated_property = |second_read: (u64, &'static str)| {
-        let (mut history, mut verdict) = (register::History::default(), CheckResults::default());
+        let (mut history, mut results) = (register::History::default(), CheckResults::default());
         let (node, token, key) = (NodeId(1), Token(1), Bytes::new);
         for value in ["a", "b"].map(Bytes::from) {
             let instance = Instance {
@@ -68,9 +68,9 @@ fn a_register_returns_its_newest_chosen_value() {
                 version: Version(version),
                 value: value.into(),
             };
-            history.on_event(node, &event, &mut verdict);
+            history.on_event(node, &event, &mut results);
         }
-        Some(verdict.first_violation?.property)
+        Some(results.first_violation?.property)
     };
     assert_eq!(violated_property((1, "a")), None);
     assert_eq!(violated_property((1, "b")), AGREEMENT);
@@ -83,7 +83,7 @@ fn a_commit_needs_every_vote_and_binds_every_prepared_participant() {
     use atomic_commit::{Event, Request, Transaction, Vote};
     let yes = || Vote::Yes { redo: "a".into() };
     let violated_property = |vote_of_aborting_node| {
-        let (mut history, mut verdict) = (commit::History::default(), CheckResults::default());
+        let (mut history, mut results) = (commit::History::default(), CheckResults::default());
         let (nodes, token) = ([NodeId(1), NodeId(2)], Token(1));
         let transaction = Transaction {
             coordinator: nodes[0],
@@ -95,15 +95,15 @@ fn a_commit_needs_every_vote_and_binds_every_prepared_participant() {
         history.on_event(
             nodes[0],
             &Event::Started { token, transaction },
-            &mut verdict,
+            &mut results,
         );
         for (node, vote) in nodes.into_iter().zip([yes(), vote_of_aborting_node]) {
             history.on_request(node, &Request::Vote { transaction, vote });
         }
         let redo = Bytes::new();
-        history.on_event(nodes[0], &Event::Commit { transaction, redo }, &mut verdict);
-        history.on_event(nodes[1], &Event::Abort { transaction }, &mut verdict);
-        Some(verdict.first_violation?.property)
+        history.on_event(nodes[0], &Event::Commit { transaction, redo }, &mut results);
+        history.on_event(nodes[1], &Event::Abort { transaction }, &mut results);
+        Some(results.first_violation?.property)
     };
     assert_eq!(violated_property(Vote::ReadOnly), None);
     assert_eq!(violated_property(yes()), AGREEMENT);

@@ -132,12 +132,12 @@ impl<S: StateMachine> Comparison<S> {
 
     /// Names those of two diverging replicas that restored a snapshot. State missing from a
     /// snapshot may only show in later entries.
-    fn describe_restores(&self, first: StateOwner, other: NodeId) -> String {
-        let first = match first {
+    fn describe_restores(&self, first_owner: StateOwner, other_node: NodeId) -> String {
+        let first_node = match first_owner {
             StateOwner::Node(node) => Some(node),
             StateOwner::Restored(..) => None,
         };
-        let nodes = first.into_iter().chain([other]);
+        let nodes = first_node.into_iter().chain([other_node]);
         let restores = nodes.filter_map(|node| Some((node, self.restored_at.get(&node)?)));
         let notes = restores
             .map(|(node, index)| format!("; node {node} restored a snapshot before entry {index}"));
@@ -287,9 +287,9 @@ impl<S: StateMachine> Comparison<S> {
             );
         }
         self.restore_count += 1;
-        let (expected, state) = ((self.format_state)(machine), (self.format_state)(&copy));
-        if expected != state {
-            let difference = describe_difference(&expected, &state);
+        let (expected_state, state) = ((self.format_state)(machine), (self.format_state)(&copy));
+        if expected_state != state {
+            let difference = describe_difference(&expected_state, &state);
             fail(
                 replica,
                 format!("node {node} and {replica} differ: {difference}"),
@@ -332,7 +332,7 @@ const SHOWN_BYTES_MAX: usize = 120;
 
 pub(super) fn escape_truncated(bytes: &[u8]) -> String {
     match bytes.get(..SHOWN_BYTES_MAX) {
-        Some(start) if bytes.len() > SHOWN_BYTES_MAX => format!("{}…", start.escape_ascii()),
+        Some(prefix) if bytes.len() > SHOWN_BYTES_MAX => format!("{}…", prefix.escape_ascii()),
         _ => bytes.escape_ascii().to_string(),
     }
 }
@@ -342,36 +342,44 @@ fn quoted(bytes: &[u8]) -> String {
 }
 
 /// Shows both states from shortly before their first difference.
-fn describe_difference(first: &[u8], other: &[u8]) -> String {
-    let common_prefix_len = first.iter().zip(other).take_while(|(a, b)| a == b).count();
-    let from = if first.len().max(other.len()) > SHOWN_BYTES_MAX {
+fn describe_difference(first_state: &[u8], other_state: &[u8]) -> String {
+    let common_prefix_len = first_state
+        .iter()
+        .zip(other_state)
+        .take_while(|(a, b)| a == b)
+        .count();
+    let excerpt_start = if first_state.len().max(other_state.len()) > SHOWN_BYTES_MAX {
         common_prefix_len.saturating_sub(SHOWN_BYTES_MAX / 3)
     } else {
         0
     };
     let excerpt = |state: &[u8]| {
-        let ellipsis = if from > 0 { "…" } else { "" };
+        let ellipsis = if excerpt_start > 0 { "…" } else { "" };
         format!(
             "`{ellipsis}{}`",
-            escape_truncated(state.get(from..).unwrap_or_default())
+            escape_truncated(state.get(excerpt_start..).unwrap_or_default())
         )
     };
-    let hint = if is_reordered(first, other) {
+    let hint = if is_reordered(first_state, other_state) {
         "; these are the same bytes in another order. If only the snapshot's order varies, as with a `HashMap`, use a \
          `BTreeMap`, or compare states by `MachineTest::compare_by`"
     } else {
         ""
     };
-    format!("{} and {}{hint}", excerpt(first), excerpt(other))
+    format!(
+        "{} and {}{hint}",
+        excerpt(first_state),
+        excerpt(other_state)
+    )
 }
 
-fn is_reordered(first: &[u8], other: &[u8]) -> bool {
-    let [first, other] = [first, other].map(|state| {
+fn is_reordered(first_state: &[u8], other_state: &[u8]) -> bool {
+    let [first_state, other_state] = [first_state, other_state].map(|state| {
         let mut bytes = state.to_vec();
         bytes.sort_unstable();
         bytes
     });
-    first == other
+    first_state == other_state
 }
 
 /// Shared by the replicas of one run.

@@ -126,14 +126,14 @@ impl<S> fmt::Debug for MachineTest<S> {
 }
 
 impl<S: StateMachine + 'static> MachineTest<S> {
-    /// `machine` creates a node's empty state at each start. `generate_command` generates a client's next
+    /// `new_machine` creates a node's empty state at each start. `generate_command` generates a client's next
     /// command or query. Both must be deterministic, with the given [`Chance`] as the only source
     /// of randomness.
     pub fn new(
-        machine: impl Fn(NodeId) -> S + 'static,
+        new_machine: impl Fn(NodeId) -> S + 'static,
         generate_command: impl Fn(&mut Chance) -> Vec<u8> + 'static,
     ) -> Self {
-        let make_machine: MachineFactory<S> = Rc::new(machine);
+        let make_machine: MachineFactory<S> = Rc::new(new_machine);
         Self::from_parts(Rc::new(move || Rc::clone(&make_machine)), generate_command)
     }
 
@@ -219,10 +219,10 @@ impl<S: StateMachine + 'static> MachineTest<S> {
         A: Algorithm<Request = Request, Event = Event> + 'static,
     {
         let make_machine = (self.disk_factory)();
-        let disks = self.copies_disks.then(|| Rc::clone(&self.disk_factory));
+        let disk_factory = self.copies_disks.then(|| Rc::clone(&self.disk_factory));
         let comparison = Comparison::new(
             Rc::clone(&make_machine),
-            disks,
+            disk_factory,
             Rc::clone(&self.format_state),
         );
         let comparison = Rc::new(RefCell::new(comparison));
@@ -269,16 +269,16 @@ impl<S: StateMachine + 'static> MachineTest<S> {
     where
         A: Algorithm<Request = Request, Event = Event> + 'static,
     {
-        let mut sum = Outcome::default();
+        let mut total_outcome = Outcome::default();
         for seed in seeds {
             let outcome = self.run::<A>(seed);
             if let Some(violation) = &outcome.violation {
                 panic!("{violation}\n{}", self.replay_hint::<A>(seed));
             }
-            sum.add(&outcome);
+            total_outcome.add(&outcome);
         }
         assert!(
-            sum.checks.get(SAME_STATE_PROPERTY) != Some(&0),
+            total_outcome.checks.get(SAME_STATE_PROPERTY) != Some(&0),
             "never checked: {SAME_STATE_PROPERTY}; no command was applied at two replicas: does `is_read` take commands for queries?"
         );
         let hints = [
@@ -294,12 +294,12 @@ impl<S: StateMachine + 'static> MachineTest<S> {
         ];
         for (property, hint) in hints {
             // Only warn: with few seeds this can happen to a correct state machine.
-            if sum.checks.get(property) == Some(&0) {
+            if total_outcome.checks.get(property) == Some(&0) {
                 // Bypass the test harness, which hides the output of passing tests.
                 let _ = writeln!(std::io::stderr(), "never checked: {property}; {hint}");
             }
         }
-        sum
+        total_outcome
     }
 
     /// Describes the smallest run found that violates the same property.
@@ -308,28 +308,28 @@ impl<S: StateMachine + 'static> MachineTest<S> {
         A: Algorithm<Request = Request, Event = Event> + 'static,
     {
         let rerun = |settings: &Settings| self.run_with_settings::<A>(seed, settings);
-        let text = format!(
+        let replay_text = format!(
             "replay it with {} and the seeds {seed}..{}",
             A::NAME,
             seed + 1
         );
-        let minimal = minimise(&self.settings, &rerun);
-        let smallest = minimal.as_ref().and_then(|minimal| {
-            let violation = minimal.outcome.violation.as_ref()?;
-            Some((&minimal.settings, &minimal.outcome, violation))
+        let minimal_run = minimise(&self.settings, &rerun);
+        let smallest_failure = minimal_run.as_ref().and_then(|minimal_run| {
+            let violation = minimal_run.outcome.violation.as_ref()?;
+            Some((&minimal_run.settings, &minimal_run.outcome, violation))
         });
-        let Some((settings, minimal_outcome, violation)) = smallest else {
+        let Some((settings, minimal_outcome, violation)) = smallest_failure else {
             return format!(
-                "{text}; it does not fail each time: something depends on a clock, on a random \
+                "{replay_text}; it does not fail each time: something depends on a clock, on a random \
                  number or on the order of a hash table"
             );
         };
-        let faults: Vec<_> = settings.faults.iter().map(ToString::to_string).collect();
+        let fault_names: Vec<_> = settings.faults.iter().map(ToString::to_string).collect();
         format!(
-            "{text}; {} nodes, {} operations and the faults [{}] are enough:\n{violation}",
+            "{replay_text}; {} nodes, {} operations and the faults [{}] are enough:\n{violation}",
             minimal_outcome.nodes,
             settings.operations,
-            faults.join(", ")
+            fault_names.join(", ")
         )
     }
 }

@@ -133,11 +133,12 @@ impl<S: StateMachine> StateMachine for Replica<S> {
         self.query_machine(body, |machine| machine.who_leads(body, leader))
     }
 
-    fn read(&self, applied: Index, query: &[u8]) -> Bytes {
-        let response = self.query_machine(query, |machine| machine.read(applied, query));
+    fn read(&self, applied_index: Index, query: &[u8]) -> Bytes {
+        let response = self.query_machine(query, |machine| machine.read(applied_index, query));
         if let Some(copy) = &*self.copy.borrow() {
             let owner = StateOwner::Restored(self.node, copy.snapshot_index);
-            let copy_result = self.query_machine(query, |_| copy.machine.read(applied, query));
+            let copy_result =
+                self.query_machine(query, |_| copy.machine.read(applied_index, query));
             Comparison::<S>::compare_reads(owner, query, (&response, &copy_result));
         }
         response

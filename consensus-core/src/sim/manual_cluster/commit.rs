@@ -13,20 +13,20 @@ pub trait CommitProtocol: Algorithm<Request = Request, Event = Event> {}
 impl<A: Algorithm<Request = Request, Event = Event>> CommitProtocol for A {}
 
 impl<A: CommitProtocol> Cluster<A> {
-    /// Starts nodes 1 to `count` and delivers all their initial messages. By default, resources
+    /// Starts nodes 1 to `node_count` and delivers all their initial messages. By default, resources
     /// vote yes and store outcomes in the participant's log. No [history](Self::keeps_history)
     /// is kept.
     ///
     /// # Panics
     /// If the options are invalid.
     #[must_use]
-    pub fn new(count: u16, options: &A::Options) -> Self {
+    pub fn new(node_count: u16, options: &A::Options) -> Self {
         let mut cluster = Self {
             application: Self::resource_response,
             keeps_history: false,
             ..Self::default()
         };
-        cluster.bootstrap(count, options);
+        cluster.bootstrap(node_count, options);
         cluster.settle();
         cluster
     }
@@ -80,8 +80,13 @@ impl<A: CommitProtocol> Cluster<A> {
             .events
             .iter()
             .find_map(|event| match event {
-                Event::Commit { transaction: t, .. } if *t == transaction => Some(Outcome::Commit),
-                Event::Abort { transaction: t } if *t == transaction => Some(Outcome::Abort),
+                Event::Commit {
+                    transaction: event_transaction,
+                    ..
+                } if *event_transaction == transaction => Some(Outcome::Commit),
+                Event::Abort {
+                    transaction: event_transaction,
+                } if *event_transaction == transaction => Some(Outcome::Abort),
                 _ => None,
             })
     }

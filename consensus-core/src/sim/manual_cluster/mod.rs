@@ -94,16 +94,16 @@ impl<A: Algorithm> Index<u16> for Cluster<A> {
 }
 
 impl<A: Algorithm> Cluster<A> {
-    /// Starts nodes 1 to `count` on empty disks, and checks the [`invariants`](Self::invariants)
+    /// Starts nodes 1 to `node_count` on empty disks, and checks the [`invariants`](Self::invariants)
     /// from now on. Their initial messages stay in flight.
     ///
     /// # Panics
     /// If the options are invalid.
-    pub fn bootstrap(&mut self, count: u16, options: &A::Options) {
-        let members = Members::new((1..=count).map(NodeId)).expect("distinct nodes");
+    pub fn bootstrap(&mut self, node_count: u16, options: &A::Options) {
+        let members = Members::new((1..=node_count).map(NodeId)).expect("distinct nodes");
         let config = |id| A::config(options, &members, NodeId(id)).expect("valid options");
         self.invariants = Some(A::Invariants::new(&config(1)));
-        for id in 1..=count {
+        for id in 1..=node_count {
             self.start(id, Node::recover(config(id), []).expect("an empty disk"));
         }
     }
@@ -150,7 +150,7 @@ impl<A: Algorithm> Cluster<A> {
     /// # Panics
     /// If the node is not running, or a safety property is violated.
     pub fn input(&mut self, node_id: u16, input: Input<A>) {
-        let first_event = self[node_id].events.len();
+        let first_event_index = self[node_id].events.len();
         self.step(node_id, input);
         while self.syncs_immediately && !self[node_id].unsynced.is_empty() {
             let durable_input = self.flush_records(node_id);
@@ -159,7 +159,7 @@ impl<A: Algorithm> Cluster<A> {
         let (now, timeouts) = (self.now, &mut self.timeouts);
         let node = self.nodes.get_mut(&node_id).expect("it has just stepped");
         node.update_timers(now, |timeout| timeouts.choose(timeout));
-        let events = node.events[first_event..].to_vec();
+        let events = node.events[first_event_index..].to_vec();
         for event in events {
             if let Some(request) = (self.application)(self, node_id, &event) {
                 self.ask(node_id, request);
@@ -185,7 +185,7 @@ impl<A: Algorithm> Cluster<A> {
         let (id, now, deletes_released) = (NodeId(node_id), self.now, self.deletes_released);
         let keeps_history = self.keeps_history;
         let node = self.node(node_id);
-        let first_event = node.events.len();
+        let first_event_index = node.events.len();
         node.step(now, [input].into());
         if deletes_released {
             node.delete_released();
@@ -193,7 +193,7 @@ impl<A: Algorithm> Cluster<A> {
         if !keeps_history {
             node.sent_early.clear();
         }
-        let events = node.events[first_event..].to_vec();
+        let events = node.events[first_event_index..].to_vec();
         for (to, message) in mem::take(&mut node.outbox) {
             self.check_invariants(|invariants, _| invariants.sent(id, &message));
             if keeps_history {

@@ -43,8 +43,8 @@ impl<A: Algorithm> Outlet<A::Message, A::Event> for Output<'_, A> {
     fn message(&mut self, to: NodeId, message: A::Message) {
         self.outbox.push((to, message));
     }
-    fn early_message(&mut self, to: NodeId, message: A::Message, justification: Early) {
-        self.sent_early.push((message.clone(), justification));
+    fn early_message(&mut self, to: NodeId, message: A::Message, early_reason: Early) {
+        self.sent_early.push((message.clone(), early_reason));
         self.message(to, message);
     }
     fn event(&mut self, event: A::Event) {

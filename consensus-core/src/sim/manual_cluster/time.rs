@@ -57,9 +57,9 @@ impl<M> Links<M> {
     fn transmit(&mut self, now: Time, (from, to, message): Envelope<M>) {
         let mut departs_at = now;
         if let Some(link) = self.slow_links.get_mut(&(from, to))
-            && let size @ 1.. = (link.message_size)(&message)
+            && let message_bytes @ 1.. = (link.message_size)(&message)
         {
-            link.idle_at = now.max(link.idle_at) + link.time_per_byte * size as u32;
+            link.idle_at = now.max(link.idle_at) + link.time_per_byte * message_bytes as u32;
             departs_at = link.idle_at;
         }
         self.sent_count += 1;
@@ -98,17 +98,17 @@ impl<A: Algorithm> Cluster<A> {
         self.links.cut_links.clear();
     }
 
-    /// Limits the bandwidth from one node to another. Messages of `size` zero do not queue.
+    /// Limits the bandwidth from one node to another. Messages of `message_size` zero do not queue.
     pub fn limit_bandwidth(
         &mut self,
         (from, to): (u16, u16),
         time_per_byte: Duration,
-        size: fn(&A::Message) -> usize,
+        message_size: fn(&A::Message) -> usize,
     ) {
         self.transmit();
         let link = SlowLink {
             time_per_byte,
-            message_size: size,
+            message_size,
             idle_at: Time::ZERO,
         };
         self.links.slow_links.insert((from, to), link);
@@ -144,8 +144,8 @@ impl<A: Algorithm> Cluster<A> {
         });
         let timer = timers.min().filter(|(deadline, ..)| *deadline <= limit);
         let limit = timer.map_or(limit, |(deadline, ..)| deadline);
-        let next = self.links.in_transit.first_entry();
-        if let Some(arrival) = next.filter(|arrival| arrival.key().0 <= limit) {
+        let next_arrival = self.links.in_transit.first_entry();
+        if let Some(arrival) = next_arrival.filter(|arrival| arrival.key().0 <= limit) {
             self.now = arrival.key().0;
             let (from, to, message) = arrival.remove();
             if !self.links.cut_links.contains(&(from, to)) {

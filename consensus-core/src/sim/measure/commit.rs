@@ -51,15 +51,15 @@ impl<O: Clone> Laboratory<O> {
     {
         let mut world = self.world::<A>()?;
         let start = world.now();
-        let counts = |world: &World<A>| -> Vec<Counts> {
+        let counts_per_node = |world: &World<A>| -> Vec<Counts> {
             let nodes = 1..=self.nodes as u16;
             nodes.map(|node| world.counts_of(NodeId(node))).collect()
         };
-        let (before, total_before) = (counts(&world), world.counts());
+        let (counts_before, total_counts_before) = (counts_per_node(&world), world.counts());
         let mut cost = Bill::default();
         world.take_told();
         let work = votes.iter().map(|(node, _)| (*node, Bytes::new()));
-        let begin = Request::Begin {
+        let begin_request = Request::Begin {
             token: Token(1),
             work: work.collect(),
         };
@@ -68,7 +68,7 @@ impl<O: Clone> Laboratory<O> {
             let result = world.input(node_index, Input::Request(request));
             result.map(drop).map_err(|e| e.to_string())
         };
-        submit(&mut world, NodeId(1), begin)?;
+        submit(&mut world, NodeId(1), begin_request)?;
         let mut messages_before_now = 0;
         let deadline = start + DRAIN_DELAYS * (self.delay + self.sync);
         loop {
@@ -89,7 +89,7 @@ impl<O: Clone> Laboratory<O> {
                     (Event::Ended { outcome, .. }, _) => {
                         cost.outcome = Some(outcome);
                         cost.answered = elapsed;
-                        cost.writes_answered = world.counts().syncs - total_before.syncs;
+                        cost.writes_answered = world.counts().syncs - total_counts_before.syncs;
                         continue;
                     }
                     _ => continue,
@@ -98,7 +98,7 @@ impl<O: Clone> Laboratory<O> {
             }
             let next_event_at = world.next();
             if next_event_at.is_some_and(|next_event_at| next_event_at > world.now()) {
-                messages_before_now = world.counts().messages - total_before.messages;
+                messages_before_now = world.counts().messages - total_counts_before.messages;
             }
             if next_event_at.is_none_or(|next_event_at| next_event_at > deadline)
                 || world.step().map_err(|e| e.to_string())? == Step::Idle
@@ -106,8 +106,8 @@ impl<O: Clone> Laboratory<O> {
                 break;
             }
         }
-        let after = counts(&world);
-        let pairs = after.iter().zip(before);
+        let counts_after = counts_per_node(&world);
+        let pairs = counts_after.iter().zip(counts_before);
         cost.counts = pairs.map(|(after, before)| after.since(before)).collect();
         Ok(cost)
     }

@@ -70,16 +70,19 @@ fn run_counting_leader_changes<A: Algorithm>(
             .map(|node| world.protocol(node).and_then(A::leader))
             .collect()
     };
-    let (mut previous, mut changes) = (leaders(world), 0);
-    while world.next().is_some_and(|next| next <= end) {
+    let (mut previous_leaders, mut change_count) = (leaders(world), 0);
+    while world
+        .next()
+        .is_some_and(|next_event_at| next_event_at <= end)
+    {
         world.step().map_err(|e| e.to_string())?;
-        let current = leaders(world);
-        changes += current
+        let current_leaders = leaders(world);
+        change_count += current_leaders
             .iter()
-            .zip(&previous)
+            .zip(&previous_leaders)
             .filter(|(current, previous)| current != previous)
             .count() as u64;
-        previous = current;
+        previous_leaders = current_leaders;
     }
-    Ok(changes)
+    Ok(change_count)
 }

@@ -100,7 +100,10 @@ impl<O: Clone> Laboratory<O> {
             world.start(node_index).map_err(|e| e.to_string())?;
         }
         let end = world.now() + self.settle;
-        while world.next().is_some_and(|next| next <= end) {
+        while world
+            .next()
+            .is_some_and(|next_event_at| next_event_at <= end)
+        {
             world.step().map_err(|e| e.to_string())?;
         }
         world.env.now = world.env.now.max(end.as_nanos());
@@ -127,8 +130,12 @@ impl<O: Clone> Laboratory<O> {
             ..self.clone()
         };
         let slower_decision = slower_laboratory.measure_once::<A>(node, request, is_decision)?;
-        let sequential_writes = |a: Cost, b: Cost| {
-            (b.latency.saturating_sub(a.latency).as_nanos() / extra_sync_time.as_nanos()) as u64
+        let sequential_writes = |baseline_cost: Cost, slower_cost: Cost| {
+            (slower_cost
+                .latency
+                .saturating_sub(baseline_cost.latency)
+                .as_nanos()
+                / extra_sync_time.as_nanos()) as u64
         };
         decision.asked.sequential_writes = sequential_writes(decision.asked, slower_decision.asked);
         decision.everybody.sequential_writes =
@@ -207,7 +214,10 @@ impl<O: Clone> Laboratory<O> {
         counts_before: Counts,
     ) -> Result<Counts, String> {
         let end = world.now() + 4 * (self.delay + self.sync);
-        while world.next().is_some_and(|next| next <= end) {
+        while world
+            .next()
+            .is_some_and(|next_event_at| next_event_at <= end)
+        {
             world.step().map_err(|e| e.to_string())?;
         }
         Ok(world.counts().since(counts_before))
@@ -242,7 +252,7 @@ pub struct Verdict {
 }
 
 impl<O: Clone> Duel<O> {
-    /// Runs one duel. `request` builds a node's proposal, `attempt_kind` is the message kind that starts
+    /// Runs one duel. `make_request` builds a node's proposal, `attempt_kind` is the message kind that starts
     /// an attempt, such as `Prepare`, and `is_decision` returns whether an event reveals a
     /// decision.
     ///
@@ -251,16 +261,16 @@ impl<O: Clone> Duel<O> {
     pub fn fight<A: Algorithm<Options = O>>(
         &self,
         seed: u64,
-        request: &dyn Fn(NodeId) -> A::Request,
+        make_request: &dyn Fn(NodeId) -> A::Request,
         attempt_kind: &'static str,
         is_decision: &dyn Fn(&A::Event) -> bool,
     ) -> Result<Verdict, String> {
         let members =
             Members::new((1..=self.nodes as u16).map(NodeId)).map_err(|e| e.to_string())?;
         let mut config = WorldConfig::constant(self.delay, Duration::ZERO);
-        let delay = self.delay.as_nanos() as u64;
-        config.weather.least = delay - delay / 10;
-        config.weather.jitter = delay / 10;
+        let delay_nanos = self.delay.as_nanos() as u64;
+        config.weather.least = delay_nanos - delay_nanos / 10;
+        config.weather.jitter = delay_nanos / 10;
         config.weather.ordered = false;
         config.weather.drop = Rate(0);
         let mut world = World::<A>::new(seed, members, self.options.clone(), config)?;
@@ -270,17 +280,19 @@ impl<O: Clone> Duel<O> {
         }
         let mut rng = super::Chance::new(seed, 1_000);
         for proposer in 0..self.proposers.min(self.nodes) as u64 {
-            let start_at = Time::from_nanos(rng.below((self.spread * delay).max(1)));
+            let start_at = Time::from_nanos(rng.below((self.spread * delay_nanos).max(1)));
             world.call_at(start_at, proposer);
         }
         let cutoff = self.delay * u32::try_from(self.cutoff).unwrap_or(u32::MAX);
         let mut decided_after = None;
         while decided_after.is_none()
-            && world.next().is_some_and(|next| next <= Time::ZERO + cutoff)
+            && world
+                .next()
+                .is_some_and(|next_event_at| next_event_at <= Time::ZERO + cutoff)
         {
             if let Step::Called(proposer) = world.step().map_err(|e| e.to_string())? {
                 let node_index = proposer as usize;
-                let input = Input::Request(request(NodeId(node_index as u16 + 1)));
+                let input = Input::Request(make_request(NodeId(node_index as u16 + 1)));
                 world.input(node_index, input).map_err(|e| e.to_string())?;
             }
             let events = world
@@ -292,10 +304,10 @@ impl<O: Clone> Duel<O> {
                 decided_after = Some(world.now().since(Time::ZERO));
             }
         }
-        let peers = self.nodes.saturating_sub(1).max(1) as u64;
+        let peer_count = self.nodes.saturating_sub(1).max(1) as u64;
         Ok(Verdict {
             decided: decided_after,
-            attempts: world.sent_of(attempt_kind).div_ceil(peers),
+            attempts: world.sent_of(attempt_kind).div_ceil(peer_count),
         })
     }
 }

@@ -140,7 +140,7 @@ pub(super) struct Operator {
     pub(super) kind: NodeKind,
     allowed_actions: AllowedActions,
     /// Mean time between two turns.
-    mean_interval: u64,
+    mean_turn_interval_nanos: u64,
     /// The operator removes initial members first, until none is left.
     replaces_all: bool,
     /// One in this many turns destroys a disk.
@@ -160,15 +160,15 @@ pub(super) struct Operator {
 impl Operator {
     pub(super) fn draw(seed: u64, kind: NodeKind, allowed_actions: AllowedActions) -> Self {
         let mut rng = Chance::new(seed, purpose::OPERATOR);
-        let restores =
+        let has_restore =
             allowed_actions.mixes_procedures && kind != NodeKind::Shards && rng.one_in(1, 6);
         Self {
             kind,
             allowed_actions,
-            mean_interval: rng.within(5 * NANOS_PER_MS..=60 * NANOS_PER_MS),
+            mean_turn_interval_nanos: rng.within(5 * NANOS_PER_MS..=60 * NANOS_PER_MS),
             replaces_all: rng.one_in(1, 3),
             disk_loss_one_in: 2 << rng.below(4),
-            turns_until_restore: restores.then(|| rng.within(10..=150)),
+            turns_until_restore: has_restore.then(|| rng.within(10..=150)),
             rng,
             maintenance_turns: 0,
             readmissions: Vec::new(),
@@ -180,7 +180,7 @@ impl Operator {
 
     /// The time until the operator's next turn.
     pub(super) fn next_turn_delay(&mut self) -> u64 {
-        1 + self.rng.exponential(self.mean_interval)
+        1 + self.rng.exponential(self.mean_turn_interval_nanos)
     }
 
     pub(super) const fn rejects_clients(&self) -> bool {
@@ -199,10 +199,10 @@ impl Operator {
         id: CallId,
         new_disk_id: DiskId,
     ) -> Option<Action> {
-        if let Some(pending) = &mut self.pending {
-            pending.turns_waited += 1;
-            let (node_index, call_id) = (pending.node_index, pending.id);
-            return (pending.turns_waited >= TIMEOUT_TURNS).then(|| {
+        if let Some(pending_request) = &mut self.pending {
+            pending_request.turns_waited += 1;
+            let (node_index, call_id) = (pending_request.node_index, pending_request.id);
+            return (pending_request.turns_waited >= TIMEOUT_TURNS).then(|| {
                 self.on_response(view, call_id, &Answer::Unknown);
                 Action::Abandon(node_index, call_id)
             });
@@ -210,9 +210,10 @@ impl Operator {
         if let Some(action) = self.next_restore_action(view) {
             return Some(action);
         }
-        let (mut readmitted_node, count) = (None, self.readmissions.len());
-        let action = if count > 0 && self.rng.one_in(3, 4) {
-            let readmission = &mut self.readmissions[self.rng.below(count as u64) as usize];
+        let (mut readmitted_node, readmission_count) = (None, self.readmissions.len());
+        let action = if readmission_count > 0 && self.rng.one_in(3, 4) {
+            let readmission =
+                &mut self.readmissions[self.rng.below(readmission_count as u64) as usize];
             readmitted_node = Some(readmission.node_index);
             match readmission.next_action(view, new_disk_id) {
                 ReadmissionAction::Act(action) => action,
@@ -321,7 +322,7 @@ impl Operator {
                 .filter(|node_index| predicate(*node_index, view.nodes[*node_index].id))
                 .collect()
         };
-        let contains = |list: &[Member], node| list.iter().any(|member| member.node == node);
+        let contains = |members: &[Member], node| members.iter().any(|member| member.node == node);
         let voters = nodes_where(&|_, node| contains(&roster.members.voters, node));
         let learners = nodes_where(&|_, node| contains(&roster.members.learners, node));
         let absent_nodes = nodes_where(&|node_index, node| {
@@ -339,9 +340,10 @@ impl Operator {
                 && (node_view.disk.is_initial() || !replaces_all)
         });
         let mut pick = |candidates: &[usize]| self.rng.pick(candidates);
-        let (voter, learner, absent) = (pick(&voters), pick(&learners), pick(&absent_nodes));
-        let leaving = pick(&removable_voters).or(voter.filter(|_| self.rng.one_in(1, 4)));
-        let id = |node_index: Option<usize>| node_index.map(|node_index| view.nodes[node_index].id);
+        let (voter, learner, absent_node) = (pick(&voters), pick(&learners), pick(&absent_nodes));
+        let leaving_voter = pick(&removable_voters).or(voter.filter(|_| self.rng.one_in(1, 4)));
+        let id_of =
+            |node_index: Option<usize>| node_index.map(|node_index| view.nodes[node_index].id);
         let may_shrink = roster.members.voters.len() > 2 || self.rng.one_in(1, 4);
         let supports_joint = self.kind != NodeKind::Shards;
         let changes = match self.rng.below(12) {
@@ -356,23 +358,23 @@ impl Operator {
             1 => {
                 // A node may request a transfer to itself.
                 let target = [view.leader?, voter?][self.rng.below(2) as usize];
-                return Some(Action::Manage(target, Manage::Transfer(id(voter))));
+                return Some(Action::Manage(target, Manage::Transfer(id_of(voter))));
             }
-            2 if may_shrink => vec![MemberChange::Demote(id(voter)?)],
+            2 if may_shrink => vec![MemberChange::Demote(id_of(voter)?)],
             3 if may_shrink && (supports_joint || self.rng.one_in(1, 3)) => {
-                vec![MemberChange::Remove(id(leaving)?)]
+                vec![MemberChange::Remove(id_of(leaving_voter)?)]
             }
             4 | 5 if supports_joint => vec![
-                MemberChange::Promote(id(learner)?),
-                MemberChange::Remove(id(leaving)?),
+                MemberChange::Promote(id_of(learner)?),
+                MemberChange::Remove(id_of(leaving_voter)?),
             ],
-            6 if self.rng.one_in(1, 3) => vec![MemberChange::Remove(id(learner)?)],
-            2..=8 => vec![MemberChange::Promote(id(learner)?)],
+            6 if self.rng.one_in(1, 3) => vec![MemberChange::Remove(id_of(learner)?)],
+            2..=8 => vec![MemberChange::Promote(id_of(learner)?)],
             _ => {
-                let node = &view.nodes[absent?];
+                let node = &view.nodes[absent_node?];
                 let is_new = node.disk == OwnDisk::new_node(node.disk.id());
                 if node.is_held_down && self.rng.one_in(1, 2) {
-                    return Some(Action::Release(absent?));
+                    return Some(Action::Release(absent_node?));
                 }
                 vec![MemberChange::AddLearner(Member {
                     node: node.id,
@@ -405,16 +407,17 @@ impl Operator {
         }
         // Any machine can forward the request to the leaders of all shards.
         let node_indexes = 0..view.nodes.len();
-        let eligible = node_indexes.filter(|node_index| {
+        let eligible_nodes = node_indexes.filter(|node_index| {
             view.nodes[*node_index].is_running && view.is_member_everywhere(*node_index)
         });
-        self.rng.pick(&eligible.collect::<Vec<_>>())
+        self.rng.pick(&eligible_nodes.collect::<Vec<_>>())
     }
 
     /// Whether the group can afford to lose the disk at `node_index`, whatever the outcome of
     /// earlier requests.
     pub(super) fn can_lose_disk(&self, view: &GroupView<'_>, node_index: usize) -> bool {
-        let is_changing = |pending: &PendingRequest| matches!(pending.request, Manage::Change(_));
+        let is_changing =
+            |pending_request: &PendingRequest| matches!(pending_request.request, Manage::Change(_));
         let is_certain =
             !self.has_uncertain_change && !self.pending.as_ref().is_some_and(is_changing);
         is_certain && view.has_quorums(&|other| other != node_index)
@@ -458,11 +461,14 @@ impl Operator {
         id: CallId,
         reply: &Answer,
     ) -> ResponseEffect {
-        let Some(pending) = self.pending.take_if(|pending| pending.id == id) else {
+        let Some(pending_request) = self
+            .pending
+            .take_if(|pending_request| pending_request.id == id)
+        else {
             return ResponseEffect::default();
         };
         let is_done = matches!(reply, Answer::Done(_));
-        let changes = match pending.request {
+        let changes = match pending_request.request {
             Manage::Transfer(to) => {
                 self.counts.transferred += u64::from(is_done && to.is_some());
                 return ResponseEffect::default();
@@ -477,7 +483,7 @@ impl Operator {
         };
         let mut readmissions = self.readmissions.iter();
         if let Some(position) = readmissions
-            .position(|readmission| Some(readmission.node_index) == pending.readmitted_node)
+            .position(|readmission| Some(readmission.node_index) == pending_request.readmitted_node)
         {
             if self.readmissions[position].on_response(view, reply) {
                 let mode = self.readmissions.swap_remove(position).mode;

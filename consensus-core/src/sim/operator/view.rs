@@ -32,18 +32,20 @@ pub(in crate::sim) struct GroupView<'a> {
 impl GroupView<'_> {
     /// For each log, the roster of the running node that has committed most.
     pub(in crate::sim) fn newest_rosters(&self) -> Vec<&Roster> {
-        let mut newest: Vec<&Roster> = Vec::new();
+        let mut newest_rosters: Vec<&Roster> = Vec::new();
         for roster in self.nodes.iter().flat_map(|node| &node.rosters) {
-            match newest
+            match newest_rosters
                 .iter_mut()
-                .find(|existing| existing.log == roster.log)
+                .find(|known_roster| known_roster.log == roster.log)
             {
-                Some(existing) if existing.committed < roster.committed => *existing = roster,
+                Some(known_roster) if known_roster.committed < roster.committed => {
+                    *known_roster = roster
+                }
                 Some(_) => {}
-                None => newest.push(roster),
+                None => newest_rosters.push(roster),
             }
         }
-        newest
+        newest_rosters
     }
 
     /// Whether the nodes for which `is_available` holds are a quorum of every membership that may

@@ -12,8 +12,8 @@ use alloc::format;
 use bytes::Bytes;
 
 impl PhaseRunner<'_> {
-    pub(super) fn schedule_client(&mut self, client: usize, mean_delay: u64) {
-        let due_at = self.world.now + 1 + self.rng.exponential(mean_delay);
+    pub(super) fn schedule_client(&mut self, client: usize, mean_delay_nanos: u64) {
+        let due_at = self.world.now + 1 + self.rng.exponential(mean_delay_nanos);
         self.world.call_at(
             Time::from_nanos(due_at),
             Callback::Client(client as u32).encode(),
@@ -111,11 +111,11 @@ impl PhaseRunner<'_> {
             body,
         };
         // After the safety phase, no client times out before a protocol has had time to retry.
-        let timeout = match self.phase {
+        let timeout_nanos = match self.phase {
             Phase::Safety => self.client_config.timeout,
             _ => self.client_config.timeout.max(5_000 * NANOS_PER_MS),
         };
-        let due_at = Time::from_nanos(self.world.now + timeout);
+        let due_at = Time::from_nanos(self.world.now + timeout_nanos);
         self.world.call_at(
             due_at,
             Callback::Timeout(client as u32, self.call_count).encode(),
@@ -164,8 +164,8 @@ impl PhaseRunner<'_> {
                 continue;
             }
             // Record the response even if it is too late for the client.
-            let mut received = self.received_calls.iter_mut().rev();
-            if let Some(call) = received.find(|call| call.id == id) {
+            let mut received_calls = self.received_calls.iter_mut().rev();
+            if let Some(call) = received_calls.find(|call| call.id == id) {
                 call.response = Some(response.clone());
             }
             let client = (id.0 & 0xffff) as usize;
@@ -205,7 +205,7 @@ impl PhaseRunner<'_> {
         if !is_opening_session && !should_retry {
             self.workload.answered(client as u32, now, response);
         }
-        let mut delay = self.client_config.think_time;
+        let mut delay_nanos = self.client_config.think_time;
         match response {
             Answer::Done(_) if is_opening_session => {
                 self.clients[client].consecutive_rejections = 0;
@@ -217,7 +217,8 @@ impl PhaseRunner<'_> {
                 let client_state = &mut self.clients[client];
                 client_state.consecutive_rejections =
                     (client_state.consecutive_rejections + 1).min(6);
-                delay = delay.max((5 * NANOS_PER_MS) << client_state.consecutive_rejections);
+                delay_nanos =
+                    delay_nanos.max((5 * NANOS_PER_MS) << client_state.consecutive_rejections);
             }
             Answer::Done(_) => {
                 self.clients[client].consecutive_rejections = 0;
@@ -249,7 +250,8 @@ impl PhaseRunner<'_> {
                 let client_state = &mut self.clients[client];
                 client_state.consecutive_rejections =
                     (client_state.consecutive_rejections + 1).min(6);
-                delay = delay.max((5 * NANOS_PER_MS) << client_state.consecutive_rejections);
+                delay_nanos =
+                    delay_nanos.max((5 * NANOS_PER_MS) << client_state.consecutive_rejections);
                 let hint = match refusal {
                     Refusal::NotLeader(hint) => *hint,
                     _ => None,
@@ -257,7 +259,7 @@ impl PhaseRunner<'_> {
                 self.clients[client].node_index = self.follow_hint(hint);
             }
         }
-        self.schedule_client(client, delay);
+        self.schedule_client(client, delay_nanos);
     }
 
     fn follow_hint(&mut self, hint: Option<NodeId>) -> usize {

@@ -48,36 +48,36 @@ fn with_view<T>(world: &dyn AnyWorld, callback: &mut dyn FnMut(&GroupView<'_>) -
 /// disks; in the others, no node can be left out without losing a quorum.
 pub(in crate::sim) fn choose_core(
     seed: u64,
-    mut core: Vec<usize>,
+    mut core_nodes: Vec<usize>,
     has_quorums: &dyn Fn(&[usize]) -> bool,
 ) -> Vec<usize> {
     let mut rng = Chance::new(seed, purpose::CORE);
-    let mut untried = core.clone();
+    let mut untried_nodes = core_nodes.clone();
     if rng.one_in(1, 2) {
-        return core;
+        return core_nodes;
     }
-    while !untried.is_empty() {
-        let node_index = untried.swap_remove(rng.below(untried.len() as u64) as usize);
-        let smaller_core: Vec<_> = core
+    while !untried_nodes.is_empty() {
+        let node_index = untried_nodes.swap_remove(rng.below(untried_nodes.len() as u64) as usize);
+        let smaller_core: Vec<_> = core_nodes
             .iter()
             .copied()
             .filter(|other| *other != node_index)
             .collect();
         if has_quorums(&smaller_core) {
-            core = smaller_core;
+            core_nodes = smaller_core;
         }
     }
-    core
+    core_nodes
 }
 
 impl PhaseRunner<'_> {
     pub(super) fn schedule_operator(&mut self) {
         if let Some(operator) = &mut self.operator {
-            let delay = match self.phase < Phase::Liveness {
+            let delay_nanos = match self.phase < Phase::Liveness {
                 true => operator.next_turn_delay(),
                 false => 50 * NANOS_PER_MS,
             };
-            let due_at = Time::from_nanos(self.world.now + delay);
+            let due_at = Time::from_nanos(self.world.now + delay_nanos);
             self.world.call_at(due_at, Callback::Operator.encode());
         }
     }
@@ -223,21 +223,21 @@ impl PhaseRunner<'_> {
         with_view(&*self.world, &mut |view| view.has_quorums(&is_available))
     }
 
-    /// Heals `core` and keeps all other nodes down: a member that a leader outside the core could
+    /// Heals `core_nodes` and keeps all other nodes down: a member that a leader outside the core could
     /// not reach would never catch up.
-    pub(in crate::sim) fn heal_only(&mut self, core: Vec<usize>) -> Result<(), Violation> {
+    pub(in crate::sim) fn heal_only(&mut self, core_nodes: Vec<usize>) -> Result<(), Violation> {
         if let Some(operator) = &mut self.operator {
             operator.stop();
         }
         self.world.refuses_calls = false;
         for node_index in 0..self.world.nodes.len() {
-            match core.contains(&node_index) {
+            match core_nodes.contains(&node_index) {
                 true => self.world.nodes[node_index].is_held_down = false,
                 false => self.world.hold_down(node_index),
             }
         }
-        self.healed_nodes = core.clone();
-        self.heal(core)?;
+        self.healed_nodes = core_nodes.clone();
+        self.heal(core_nodes)?;
         // Clients call only members. A machine with shards serves calls itself, which requires that
         // its peers accept its disk in all shards.
         let has_shards = self
@@ -332,12 +332,12 @@ impl PhaseRunner<'_> {
             let initial_nodes = (0..view.nodes.len())
                 .filter(|node_index| view.nodes[*node_index].disk.is_initial());
             let newest_rosters = view.newest_rosters();
-            let mut still_members = initial_nodes.filter(|node_index| {
+            let mut remaining_initial_members = initial_nodes.filter(|node_index| {
                 newest_rosters
                     .iter()
-                    .any(|r| view.is_member(*node_index, r))
+                    .any(|roster| view.is_member(*node_index, roster))
             });
-            still_members.next().is_none()
+            remaining_initial_members.next().is_none()
         }));
         match self
             .describe_lagging_member()

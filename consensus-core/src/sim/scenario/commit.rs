@@ -48,9 +48,9 @@ pub struct CommitWords {
     earlier_commits: SortedSet<(Transaction, NodeId)>,
     last_response: SortedMap<NodeId, &'static str>,
     /// Transactions that are prepared or in doubt at a resource.
-    locked: SortedSet<(Transaction, NodeId)>,
-    blocked: SortedSet<(Transaction, NodeId)>,
-    damage: SortedSet<(Transaction, NodeId)>,
+    locked_transactions: SortedSet<(Transaction, NodeId)>,
+    blocked_transactions: SortedSet<(Transaction, NodeId)>,
+    damaged_transactions: SortedSet<(Transaction, NodeId)>,
     replies: Vec<(NodeId, Request)>,
 }
 
@@ -124,12 +124,13 @@ impl CommitWords {
         &mut self,
         node: &str,
         name: &str,
-        word: &str,
+        vote_word: &str,
     ) -> Result<(NodeId, Request), String> {
         let (transaction, node) = self.parse_key(node, name)?;
-        let vote = parse_vote(word.as_bytes()).ok_or_else(|| format!("`{word}` is not a vote"))?;
+        let vote = parse_vote(vote_word.as_bytes())
+            .ok_or_else(|| format!("`{vote_word}` is not a vote"))?;
         if !matches!(vote, Vote::Yes { .. }) {
-            self.locked.remove(&(transaction, node));
+            self.locked_transactions.remove(&(transaction, node));
         }
         Ok((node, Request::Vote { transaction, vote }))
     }
@@ -182,33 +183,39 @@ impl CommitWords {
     }
 
     fn on_outcome(&mut self, node: NodeId, transaction: Transaction, outcome: Outcome) {
-        self.locked.remove(&(transaction, node));
-        self.blocked.remove(&(transaction, node));
+        self.locked_transactions.remove(&(transaction, node));
+        self.blocked_transactions.remove(&(transaction, node));
         self.outcomes.insert((transaction, node), outcome);
         let kept = Kept::Log;
         self.replies
             .push((node, Request::Done { transaction, kept }));
     }
 
-    fn on_response(&mut self, node: NodeId, token: Token, word: &'static str) {
+    fn on_response(&mut self, node: NodeId, token: Token, response_kind: &'static str) {
         self.pending_requests.remove(&token);
-        self.last_response.insert(node, word);
+        self.last_response.insert(node, response_kind);
     }
 
     fn expect_outcome(
         &self,
         name: &str,
-        word: &str,
+        outcome_word: &str,
         at_node: Option<NodeId>,
     ) -> Result<(), String> {
-        let (transaction, outcome) = (self.find_transaction(name)?, parse_outcome(word)?);
-        let outcomes = self.outcomes.iter().filter(|((t, node), _)| {
-            *t == transaction && at_node.is_none_or(|at_node| at_node == *node)
-        });
+        let (transaction, outcome) = (self.find_transaction(name)?, parse_outcome(outcome_word)?);
+        let outcomes = self
+            .outcomes
+            .iter()
+            .filter(|((known_transaction, node), _)| {
+                *known_transaction == transaction && at_node.is_none_or(|at_node| at_node == *node)
+            });
         let mut has_outcome = false;
-        for ((_, node), actual) in outcomes {
-            if *actual != outcome {
-                return Err(format!("{} was told {actual:?}", trace::name(*node)));
+        for ((_, node), actual_outcome) in outcomes {
+            if *actual_outcome != outcome {
+                return Err(format!(
+                    "{} was told {actual_outcome:?}",
+                    trace::name(*node)
+                ));
             }
             has_outcome = true;
         }
@@ -217,12 +224,18 @@ impl CommitWords {
 
     fn expect_no_outcome(&self, name: &str, at_node: Option<NodeId>) -> Result<(), String> {
         let transaction = self.find_transaction(name)?;
-        let mut outcomes = self.outcomes.iter().filter(|((t, node), _)| {
-            *t == transaction && at_node.is_none_or(|at_node| at_node == *node)
-        });
+        let mut outcomes = self
+            .outcomes
+            .iter()
+            .filter(|((known_transaction, node), _)| {
+                *known_transaction == transaction && at_node.is_none_or(|at_node| at_node == *node)
+            });
         match outcomes.next() {
             None => Ok(()),
-            Some(((_, node), actual)) => Err(format!("{} was told {actual:?}", trace::name(*node))),
+            Some(((_, node), actual_outcome)) => Err(format!(
+                "{} was told {actual_outcome:?}",
+                trace::name(*node)
+            )),
         }
     }
 
@@ -272,14 +285,14 @@ where
                     .as_ref()
                     .is_none_or(|vote| matches!(vote, Vote::Yes { .. }))
                 {
-                    self.locked.insert((*transaction, node));
+                    self.locked_transactions.insert((*transaction, node));
                 }
                 let transaction = *transaction;
                 let reply = vote.map(|vote| (node, Request::Vote { transaction, vote }));
                 self.replies.extend(reply);
             }
             Event::Recovered { transaction, .. } => {
-                self.locked.insert((*transaction, node));
+                self.locked_transactions.insert((*transaction, node));
                 self.outcomes.remove(&(*transaction, node));
             }
             Event::Commit { transaction, .. } => {
@@ -287,27 +300,25 @@ where
             }
             Event::Abort { transaction } => self.on_outcome(node, *transaction, Outcome::Abort),
             Event::Ended { token, outcome, .. } => {
-                let word = match outcome {
+                let response_kind = match outcome {
                     Outcome::Commit => "committed",
                     Outcome::Abort => "aborted",
                 };
-                self.on_response(node, *token, word);
+                self.on_response(node, *token, response_kind);
             }
             Event::Forgotten { token, .. } => self.on_response(node, *token, "forgotten"),
             // Not a response to one request: none of the node's pending requests will get one.
             Event::Rejected {
                 token: COORDINATOR_MOVED,
                 ..
-            } => self
-                .pending_requests
-                .retain(|_, pending_requests| *pending_requests != node),
+            } => self.pending_requests.retain(|_, at_node| *at_node != node),
             Event::Rejected { token, .. } => self.on_response(node, *token, "rejected"),
             Event::InDoubt { token, .. } => self.on_response(node, *token, "listed"),
             Event::Blocked { transaction, .. } => {
-                self.blocked.insert((*transaction, node));
+                self.blocked_transactions.insert((*transaction, node));
             }
             Event::Damage { transaction, .. } => {
-                self.damage.insert((*transaction, node));
+                self.damaged_transactions.insert((*transaction, node));
             }
             Event::Restore { .. } => {
                 for key in self
@@ -326,10 +337,11 @@ where
     }
 
     fn crashed(&mut self, node: NodeId) {
-        self.pending_requests
-            .retain(|_, pending_requests| *pending_requests != node);
-        self.locked.retain(|(_, at_node)| *at_node != node);
-        self.blocked.retain(|(_, at_node)| *at_node != node);
+        self.pending_requests.retain(|_, at_node| *at_node != node);
+        self.locked_transactions
+            .retain(|(_, at_node)| *at_node != node);
+        self.blocked_transactions
+            .retain(|(_, at_node)| *at_node != node);
     }
 
     fn restarted(&mut self, node: NodeId) {
@@ -371,20 +383,36 @@ where
                     None => Err("it was told nothing".to_string()),
                 })
             }
-            ["locked", node, name] => expect_in(&self.locked, node, name, true, "it holds none"),
-            ["free", node, name] => expect_in(&self.locked, node, name, false, "it holds locks"),
-            ["blocked", node, name] => {
-                expect_in(&self.blocked, node, name, true, "it has not said so")
+            ["locked", node, name] => {
+                expect_in(&self.locked_transactions, node, name, true, "it holds none")
             }
-            ["damage", node, name] => {
-                expect_in(&self.damage, node, name, true, "none was reported")
-            }
+            ["free", node, name] => expect_in(
+                &self.locked_transactions,
+                node,
+                name,
+                false,
+                "it holds locks",
+            ),
+            ["blocked", node, name] => expect_in(
+                &self.blocked_transactions,
+                node,
+                name,
+                true,
+                "it has not said so",
+            ),
+            ["damage", node, name] => expect_in(
+                &self.damaged_transactions,
+                node,
+                name,
+                true,
+                "none was reported",
+            ),
             _ => return None,
         })
     }
 
     /// Counts clients without a response, and resources that still hold locks.
     fn waiting(&self) -> usize {
-        self.pending_requests.len() + self.locked.len()
+        self.pending_requests.len() + self.locked_transactions.len()
     }
 }

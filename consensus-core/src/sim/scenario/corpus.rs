@@ -56,9 +56,10 @@ impl<A: Algorithm, W: Words<A>> Corpus<A, W> {
         reason = "most tests want no more than that it passes"
     )]
     pub fn check(&self, name: &str) -> Transcript {
-        let update = std::env::var_os("UPDATE_EXPECT").is_some();
+        let should_update = std::env::var_os("UPDATE_EXPECT").is_some();
         let play = |text: &str| play_with::<A, W>(text, &self.set_option);
-        golden(&self.scenario_path(name), update, play).unwrap_or_else(|error| panic!("{error}"))
+        golden(&self.scenario_path(name), should_update, play)
+            .unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Checks that the scenario `name` detects the planted `bug` by failing.

@@ -40,45 +40,49 @@ pub enum GoldenError {
     },
 }
 
-/// Runs the scenario in `file` and compares its transcript with the expected one. With `update`,
+/// Runs the scenario in `file` and compares its transcript with the expected one. With `should_update`,
 /// overwrites the expected transcript instead.
 ///
 /// # Errors
 /// If the file cannot be read, the scenario fails, or the transcript differs.
 pub fn golden(
     file: &Path,
-    update: bool,
+    should_update: bool,
     play: impl FnOnce(&str) -> Result<Transcript, ScenarioError>,
 ) -> Result<Transcript, GoldenError> {
-    let name = || format!("{}", file.display());
+    let file_name = || format!("{}", file.display());
     let file_error = |error| GoldenError::File {
-        file: name(),
+        file: file_name(),
         error,
     };
     let text = fs::read_to_string(file).map_err(file_error)?;
-    let (script, expected) = text.split_once("\n----\n").unwrap_or((text.trim_end(), ""));
+    let (script, expected_transcript) =
+        text.split_once("\n----\n").unwrap_or((text.trim_end(), ""));
     let transcript = play(script).map_err(|error| GoldenError::Scenario {
-        file: name(),
+        file: file_name(),
         error,
     })?;
-    let actual = format!("{transcript}");
-    if expected == actual {
+    let actual_transcript = format!("{transcript}");
+    if expected_transcript == actual_transcript {
         return Ok(transcript);
     }
-    if update {
-        fs::write(file, format!("{script}\n----\n{actual}")).map_err(file_error)?;
+    if should_update {
+        fs::write(file, format!("{script}\n----\n{actual_transcript}")).map_err(file_error)?;
         return Ok(transcript);
     }
-    let line_count = expected.lines().count().max(actual.lines().count());
+    let line_count = expected_transcript
+        .lines()
+        .count()
+        .max(actual_transcript.lines().count());
     let first_difference = (0..line_count)
-        .find(|i| expected.lines().nth(*i) != actual.lines().nth(*i))
+        .find(|i| expected_transcript.lines().nth(*i) != actual_transcript.lines().nth(*i))
         .unwrap_or(0);
     let differing_line =
         |text: &str| String::from(text.lines().nth(first_difference).unwrap_or("(nothing)"));
     Err(GoldenError::Changed {
-        file: name(),
+        file: file_name(),
         line: first_difference + 1,
-        was: differing_line(expected),
-        is: differing_line(&actual),
+        was: differing_line(expected_transcript),
+        is: differing_line(&actual_transcript),
     })
 }

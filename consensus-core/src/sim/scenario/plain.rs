@@ -92,19 +92,19 @@ fn strip_wrappers(text: &str) -> String {
     out
 }
 
-/// Replaces every `start … }` by the result of `f` for the enclosed text.
-fn rewrite(text: &str, start: &str, f: impl Fn(&str) -> Option<String>) -> String {
+/// Replaces every `prefix … }` by the result of `replace_fields` for the enclosed text.
+fn rewrite(text: &str, prefix: &str, replace_fields: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
-    while let Some(offset) = rest.find(start) {
-        let contents = &rest[offset + start.len()..];
+    while let Some(offset) = rest.find(prefix) {
+        let contents = &rest[offset + prefix.len()..];
         let Some(end) = contents.find(" }") else {
             break;
         };
         out.push_str(&rest[..offset]);
-        match f(&contents[..end]) {
+        match replace_fields(&contents[..end]) {
             Some(replacement) => out.push_str(&replacement),
-            None => out.push_str(&rest[offset..offset + start.len() + end + 2]),
+            None => out.push_str(&rest[offset..offset + prefix.len() + end + 2]),
         }
         rest = &contents[end + 2..];
     }

@@ -156,11 +156,11 @@ pub fn unreadable<A: Algorithm, W: Words<A>>(
 /// other than `algorithm_name`.
 pub(super) fn step_text<'a>(line: &'a str, algorithm_name: &str) -> &'a str {
     let line = line.split('#').next().unwrap_or_default().trim();
-    let prefixed = line
+    let algorithm_and_step = line
         .split_once(char::is_whitespace)
         .filter(|(word, _)| *word == "on")
         .and_then(|(_, rest)| rest.trim_start().split_once(char::is_whitespace));
-    match prefixed {
+    match algorithm_and_step {
         Some((algorithm, step)) if algorithm == algorithm_name => step.trim_start(),
         Some(_) => "",
         None => line,

@@ -60,12 +60,12 @@ impl RegisterWords {
     ) -> Result<(), String> {
         let instance = parse_instance(instance_text)?;
         let mut was_reported = false;
-        for ((chosen_instance, node), actual) in &self.chosen_values {
+        for ((chosen_instance, node), actual_value) in &self.chosen_values {
             if *chosen_instance == instance && at_node.is_none_or(|at_node| at_node == *node) {
                 was_reported = true;
-                if actual != value.as_bytes() {
+                if actual_value != value.as_bytes() {
                     let node = super::super::trace::name(*node);
-                    return Err(format!("{node} was told {}", actual.escape_ascii()));
+                    return Err(format!("{node} was told {}", actual_value.escape_ascii()));
                 }
             }
         }
@@ -101,14 +101,15 @@ impl RegisterWords {
     ) -> Result<(), String> {
         let instance = parse_instance(instance_text)?;
         match self.read_results.get(&(instance.key, at_node)) {
-            Some((version, actual))
-                if *version == instance.version && actual == value.as_bytes() =>
+            Some((version, actual_value))
+                if *version == instance.version && actual_value == value.as_bytes() =>
             {
                 Ok(())
             }
-            Some((version, actual)) => {
-                Err(format!("it read {} @ {version}", actual.escape_ascii()))
-            }
+            Some((version, actual_value)) => Err(format!(
+                "it read {} @ {version}",
+                actual_value.escape_ascii()
+            )),
             None => Err("it was told nothing".to_string()),
         }
     }
@@ -134,8 +135,8 @@ where
     ];
 
     fn request(&mut self, words: &[&str]) -> Option<Result<(NodeId, A::Request), String>> {
-        let (verb, rest) = words.split_first()?;
-        let request = match (*verb, rest) {
+        let (verb, arguments) = words.split_first()?;
+        let request = match (*verb, arguments) {
             ("propose", [node, instance_text, value]) => parse_node(node).and_then(|node| {
                 let instance = parse_instance(instance_text)?;
                 let value = Bytes::copy_from_slice(value.as_bytes());

@@ -155,7 +155,7 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
             line: line_number,
             text: text.to_string(),
             reason,
-            transcript: cluster.map_or(String::new(), |s| s.transcript("").to_string()),
+            transcript: cluster.map_or(String::new(), |cluster| cluster.transcript("").to_string()),
         }
     }
 

@@ -34,8 +34,8 @@ async fn a_service_that_is_many_bytes_behind_holds_back_the_log_but_not_urgent_m
     fixture
         .completion
         .durable(GroupId(0), Lsn(records_before as u64));
-    let number = 1 << 48 | 1 << 32 | 1;
-    receive(fixture.node.inbox(), Message::Stored { number }).await;
+    let message_id = 1 << 48 | 1 << 32 | 1;
+    receive(fixture.node.inbox(), Message::Stored { number: message_id }).await;
     run_until_idle().await;
     let counts_before = fixture.node.counts();
     assert_eq!(
@@ -79,7 +79,7 @@ async fn a_node_resumes_reading_when_its_service_has_handled_enough_of_a_batch()
     let (parts, disk, transport) = node_parts(Vec::new(), options);
     let blocker = Arc::clone(&parts.protocol);
     let fixture = start_from_parts((parts, disk, transport));
-    let (first, second) = (call(&fixture.node, "a"), call(&fixture.node, "wait"));
+    let (first_reply, second_reply) = (call(&fixture.node, "a"), call(&fixture.node, "wait"));
     wait_until("the disk has both", || fixture.disk.record_count() >= 2).await;
     let blocker_guard = blocker.lock().unwrap_or_else(PoisonError::into_inner);
     // The two events together exceed the byte limit, but one alone does not.
@@ -91,9 +91,9 @@ async fn a_node_resumes_reading_when_its_service_has_handled_enough_of_a_batch()
     fixture
         .completion
         .durable(GroupId(0), Lsn(records_before as u64));
-    for call in 1..=2 {
-        let number = 1 << 48 | 1 << 32 | call;
-        receive(fixture.node.inbox(), Message::Stored { number }).await;
+    for call_number in 1..=2 {
+        let message_id = 1 << 48 | 1 << 32 | call_number;
+        receive(fixture.node.inbox(), Message::Stored { number: message_id }).await;
     }
     run_until_idle().await;
     receive(fixture.node.inbox(), Message::Store { number: 8 }).await;
@@ -102,8 +102,8 @@ async fn a_node_resumes_reading_when_its_service_has_handled_enough_of_a_batch()
     })
     .await;
     drop(blocker_guard);
-    assert_eq!(first.await, Answer::Done(body("a")));
-    assert_eq!(second.await, Answer::Done(body("wait")));
+    assert_eq!(first_reply.await, Answer::Done(body("a")));
+    assert_eq!(second_reply.await, Answer::Done(body("wait")));
 }
 
 /// Tokio has a limited number of blocking threads, and hung services can occupy them all.
@@ -124,18 +124,18 @@ fn a_node_whose_service_finds_no_thread_reports_it_and_shuts_down_cleanly() {
         wait_until("the disk has it", || fixture.disk.record_count() > 0).await;
         let blocker = Blocker::default();
         let blocker_guard = blocker.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut hanging = Vec::new();
+        let mut hung_nodes = Vec::new();
         for _ in 0..2 {
             let node = cluster::<Toy>(1, &blocker, &separate_task_options())
                 .expect("starts")
                 .remove(0);
             let open_call = call(&node, "block");
             wait_until("it is called", || node.counts().calls > 0).await;
-            hanging.push((node, open_call));
+            hung_nodes.push((node, open_call));
         }
         fixture.completion.durable(GroupId(0), Lsn(1));
-        let number = 1 << 48 | 1 << 32 | 1;
-        receive(fixture.node.inbox(), Message::Stored { number }).await;
+        let message_id = 1 << 48 | 1 << 32 | 1;
+        receive(fixture.node.inbox(), Message::Stored { number: message_id }).await;
         for _ in 0..20 {
             tokio::time::advance(Duration::from_millis(100)).await;
             run_until_idle().await;

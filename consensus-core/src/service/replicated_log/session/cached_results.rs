@@ -27,10 +27,10 @@ pub(super) struct ResultCache {
 impl PartialEq for ResultCache {
     fn eq(&self, other: &Self) -> bool {
         self.iter()
-            .map(|(sequence, result)| (sequence, &self.bytes[result]))
+            .map(|(sequence, result_range)| (sequence, &self.bytes[result_range]))
             .eq(other
                 .iter()
-                .map(|(sequence, result)| (sequence, &other.bytes[result])))
+                .map(|(sequence, result_range)| (sequence, &other.bytes[result_range])))
     }
 }
 
@@ -100,8 +100,8 @@ impl ResultCache {
 
     pub(super) fn drop_evicted(&mut self) {
         for _ in 0..self.evicted_count {
-            if let Some((sequence, result)) = self.decode_at(self.start, self.base_sequence) {
-                (self.start, self.base_sequence) = (result.end, sequence);
+            if let Some((sequence, result_range)) = self.decode_at(self.start, self.base_sequence) {
+                (self.start, self.base_sequence) = (result_range.end, sequence);
             }
         }
         self.evicted_count = 0;
@@ -113,41 +113,42 @@ impl ResultCache {
         let mut bytes = self.bytes[start..].iter().copied();
         let delta = read_varint(&mut bytes)?;
         let delta = (delta >> 1) ^ (delta & 1).wrapping_neg();
-        let size = read_varint(&mut bytes)? as usize;
+        let result_bytes = read_varint(&mut bytes)? as usize;
         let payload_start = self.bytes.len() - bytes.len();
         Some((
             Sequence(base_sequence.0.wrapping_add(delta)),
-            payload_start..payload_start + size,
+            payload_start..payload_start + result_bytes,
         ))
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (Sequence, Range<usize>)> + '_ {
         let mut cursor = (self.base_sequence, self.start);
         let entries = core::iter::from_fn(move || {
-            let (sequence, result) = self.decode_at(cursor.1, cursor.0)?;
-            cursor = (sequence, result.end);
-            Some((sequence, result))
+            let (sequence, result_range) = self.decode_at(cursor.1, cursor.0)?;
+            cursor = (sequence, result_range.end);
+            Some((sequence, result_range))
         });
         entries.skip(self.evicted_count as usize)
     }
 
-    pub(super) fn find(&self, target: Sequence) -> Option<&[u8]> {
-        let matches_target = |sequence| sequence == target && sequence != Self::EVICTED_SEQUENCE;
-        let (_, result) = self
+    pub(super) fn find(&self, target_sequence: Sequence) -> Option<&[u8]> {
+        let matches_target =
+            |sequence| sequence == target_sequence && sequence != Self::EVICTED_SEQUENCE;
+        let (_, result_range) = self
             .iter()
             .find(|(sequence, _)| matches_target(*sequence))?;
-        Some(&self.bytes[result])
+        Some(&self.bytes[result_range])
     }
 }
 
 #[inline]
 fn read_varint(bytes: &mut impl Iterator<Item = u8>) -> Option<u64> {
-    let (mut number, mut shift) = (0, 0);
+    let (mut value, mut shift) = (0, 0);
     loop {
         let byte = bytes.next()?;
-        number |= u64::from(byte & 0x7f) << shift;
+        value |= u64::from(byte & 0x7f) << shift;
         if byte < 0x80 {
-            return Some(number);
+            return Some(value);
         }
         shift += 7;
     }

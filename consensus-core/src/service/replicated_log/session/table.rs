@@ -117,8 +117,8 @@ impl Table {
     /// Creates the first partition, or doubles their number.
     #[cold]
     fn split(&mut self) {
-        let count = (2 * self.partitions.len()).max(1);
-        let partitions = (0..count).map(|_| Arc::default()).collect();
+        let partition_count = (2 * self.partitions.len()).max(1);
+        let partitions = (0..partition_count).map(|_| Arc::default()).collect();
         for partition in mem::replace(&mut self.partitions, partitions) {
             for session in Arc::unwrap_or_clone(partition).into_unordered() {
                 self.insert_into_partition(session);
@@ -151,7 +151,10 @@ impl Table {
     #[cfg(test)]
     pub(super) fn count_not_shared_with(&self, other: &Self) -> usize {
         let partitions = self.partitions.iter().zip(&other.partitions);
-        let unshared = partitions.filter(|(partition, other)| !Arc::ptr_eq(partition, other));
-        unshared.map(|(partition, _)| partition.len()).sum()
+        let unshared_partitions =
+            partitions.filter(|(partition, other)| !Arc::ptr_eq(partition, other));
+        unshared_partitions
+            .map(|(partition, _)| partition.len())
+            .sum()
     }
 }

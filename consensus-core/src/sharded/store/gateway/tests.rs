@@ -4,7 +4,7 @@ const SHARDS: u16 = 2;
 
 fn one_key_per_shard() -> Vec<Bytes> {
     let key = |shard| {
-        let keys = (0..=u8::MAX).map(|number| Bytes::from(vec![number]));
+        let keys = (0..=u8::MAX).map(|byte| Bytes::from(vec![byte]));
         let mut keys = keys.filter(|key| shard_of(key, SHARDS) == NodeId(shard));
         keys.next().expect("every shard has keys")
     };
@@ -49,11 +49,11 @@ fn a_read_that_fails_at_one_shard_restarts_at_all_shards() {
         locked: true,
     };
     let lock_request_id = loop {
-        let sent = shard_requests(out.requests);
-        if let [(id, ShardRequest::Transact { .. })] = sent[..] {
+        let sent_requests = shard_requests(out.requests);
+        if let [(id, ShardRequest::Transact { .. })] = sent_requests[..] {
             break id;
         }
-        for (id, _) in sent {
+        for (id, _) in sent_requests {
             gateway.on_reply(now, id, Some(encode(&locked_reply())), &mut out);
         }
         if out.requests.is_empty() {
@@ -70,8 +70,8 @@ fn a_read_that_fails_at_one_shard_restarts_at_all_shards() {
     gateway.on_reply(now, lock_request_id, Some(committed_reply), &mut out);
     let fetch_requests = shard_requests(out.requests);
     let [
-        (first, ShardRequest::Seen { .. }),
-        (second, ShardRequest::Seen { .. }),
+        (first_request_id, ShardRequest::Seen { .. }),
+        (second_request_id, ShardRequest::Seen { .. }),
     ] = fetch_requests[..]
     else {
         panic!("both shards are asked: {fetch_requests:?}");
@@ -80,8 +80,13 @@ fn a_read_that_fails_at_one_shard_restarts_at_all_shards() {
         items: vec![Item::default()],
         locked: false,
     };
-    gateway.on_reply(now, second, Some(encode(&Reply::Conflict {})), &mut out);
-    gateway.on_reply(now, first, Some(encode(&reply)), &mut out);
+    gateway.on_reply(
+        now,
+        second_request_id,
+        Some(encode(&Reply::Conflict {})),
+        &mut out,
+    );
+    gateway.on_reply(now, first_request_id, Some(encode(&reply)), &mut out);
     assert!(out.responses.is_empty(), "half of it is no answer");
     now = gateway.next_deadline().expect("it goes on");
     gateway.wake(now, &mut out);
@@ -123,20 +128,20 @@ fn a_large_transaction_completes_over_a_slow_link() {
     };
     let transaction = TRANSACTION;
     let committed_reply = encode(&Reply::Committed { transaction });
-    let (mut now, mut link_free_at, mut sent) = (Time::ZERO, Time::ZERO, 0);
+    let (mut now, mut link_free_at, mut sent_count) = (Time::ZERO, Time::ZERO, 0);
     let mut arrivals = BTreeMap::new();
     gateway.call(now, large_write_call(ClientId(1)), &mut out);
     while out.responses.is_empty() {
         for (id, _) in shard_requests(out.requests) {
             link_free_at = link_free_at.max(now) + REQUEST_TRANSFER_TIME;
             arrivals.insert(link_free_at, id);
-            sent += 1;
+            sent_count += 1;
         }
         let next_deadline = gateway.next_deadline().expect("it waits for an answer");
         let arrival = arrivals
             .first_entry()
-            .filter(|first| *first.key() <= next_deadline);
-        if let Some((arrives_at, id)) = arrival.map(|first| first.remove_entry()) {
+            .filter(|first_arrival| *first_arrival.key() <= next_deadline);
+        if let Some((arrives_at, id)) = arrival.map(|first_arrival| first_arrival.remove_entry()) {
             now = arrives_at;
             gateway.on_reply(now, id, Some(committed_reply.clone()), &mut out);
         } else {
@@ -147,8 +152,8 @@ fn a_large_transaction_completes_over_a_slow_link() {
     let outcome = encode(&Outcome::Committed { transaction });
     assert_eq!(*out.responses, [(CallId(1), Answer::Done(outcome))]);
     assert!(
-        now <= Time::ZERO + REQUEST_TRANSFER_TIME && sent <= 2,
-        "{sent} copies until {now}"
+        now <= Time::ZERO + REQUEST_TRANSFER_TIME && sent_count <= 2,
+        "{sent_count} copies until {now}"
     );
 }
 
@@ -188,14 +193,14 @@ fn a_write_without_a_session_holds_a_slot_until_it_has_a_result() {
         requests: &mut requests,
         responses: &mut responses,
     };
-    let begin = |gateway: &mut Gateway, id, out: &mut GatewayOutput<'_>| {
+    let begin_call = |gateway: &mut Gateway, id, out: &mut GatewayOutput<'_>| {
         let id = CallId(id);
         let call = large_write_call(ClientId(0));
         gateway.call(Time::ZERO, Call { id, ..call }, out);
     };
     let sent_slots = |out: &mut GatewayOutput<'_>| {
-        let sent = shard_requests(out.requests).into_iter();
-        let sent = sent.map(|(id, request)| match request {
+        let sent_requests = shard_requests(out.requests).into_iter();
+        let sent_requests = sent_requests.map(|(id, request)| match request {
             ShardRequest::Transact {
                 client: ClientId(0),
                 sequence,
@@ -204,21 +209,24 @@ fn a_write_without_a_session_holds_a_slot_until_it_has_a_result() {
             } => (id, sequence.0, call),
             other => panic!("no call without a session: {other:?}"),
         });
-        sent.collect::<Vec<_>>()
+        sent_requests.collect::<Vec<_>>()
     };
-    begin(&mut gateway, 1, &mut out);
-    begin(&mut gateway, 2, &mut out);
-    let first = sent_slots(&mut out);
-    let [(request_id, 1, first_call), (_, 2, second_call)] = first[..] else {
-        panic!("they are two: {first:?}");
+    begin_call(&mut gateway, 1, &mut out);
+    begin_call(&mut gateway, 2, &mut out);
+    let first_batch = sent_slots(&mut out);
+    let [(request_id, 1, first_call), (_, 2, second_call)] = first_batch[..] else {
+        panic!("they are two: {first_batch:?}");
     };
     let now = gateway.next_deadline().expect("it asks again");
     gateway.wake(now, &mut out);
-    let resent = sent_slots(&mut out);
-    let [(_, 1, first), (_, 2, second)] = resent[..] else {
-        panic!("they are the same: {resent:?}");
+    let resent_batch = sent_slots(&mut out);
+    let [(_, 1, first_resent_call), (_, 2, second_resent_call)] = resent_batch[..] else {
+        panic!("they are the same: {resent_batch:?}");
     };
-    assert_eq!((first, second), (first_call, second_call));
+    assert_eq!(
+        (first_resent_call, second_resent_call),
+        (first_call, second_call)
+    );
 
     // The first reply completes the first call, and frees its slot.
     let transaction = TRANSACTION;
@@ -227,11 +235,11 @@ fn a_write_without_a_session_holds_a_slot_until_it_has_a_result() {
     let outcome = encode(&Outcome::Committed { transaction });
     assert_eq!(*out.responses, [(CallId(1), Answer::Done(outcome))]);
     gateway.abandon(CallId(2));
-    begin(&mut gateway, 3, &mut out);
-    begin(&mut gateway, 4, &mut out);
+    begin_call(&mut gateway, 3, &mut out);
+    begin_call(&mut gateway, 4, &mut out);
     let next_batch = sent_slots(&mut out);
     assert!(
-        matches!(next_batch[..], [(_, 1, third), (_, 3, _)] if third > second_call),
+        matches!(next_batch[..], [(_, 1, third_call), (_, 3, _)] if third_call > second_call),
         "the second call may be under way yet: {next_batch:?}"
     );
 }
@@ -255,13 +263,13 @@ fn a_read_round_uses_the_first_reply_of_each_shard() {
     let mut now = Time::ZERO;
     gateway.call(now, read_call(), &mut out);
     for round in 1..=2 {
-        let sent = shard_requests(out.requests);
-        let [(first, _), (second, _)] = sent[..] else {
-            panic!("round {round} does not begin anew in both shards: {sent:?}");
+        let sent_requests = shard_requests(out.requests);
+        let [(first_request_id, _), (second_request_id, _)] = sent_requests[..] else {
+            panic!("round {round} does not begin anew in both shards: {sent_requests:?}");
         };
         now = gateway.next_deadline().expect("it asks again");
         gateway.wake(now, &mut out);
-        gateway.on_reply(now, first, Some(reply()), &mut out);
+        gateway.on_reply(now, first_request_id, Some(reply()), &mut out);
         assert_eq!(shard_requests(out.requests).len(), 2);
         now = gateway.next_deadline().expect("it asks again");
         gateway.wake(now, &mut out);
@@ -271,7 +279,7 @@ fn a_read_round_uses_the_first_reply_of_each_shard() {
             "the first shard has answered"
         );
         assert!(out.responses.is_empty(), "half of it is no answer");
-        gateway.on_reply(now, second, Some(reply()), &mut out);
+        gateway.on_reply(now, second_request_id, Some(reply()), &mut out);
     }
     let items = vec![Item::default(); 2];
     let outcome = encode(&Outcome::Values { items });
@@ -294,8 +302,8 @@ fn a_burst_of_large_transactions_is_rejected() {
     for id in 1..=336 {
         gateway.call(Time::ZERO, call(id), &mut out);
     }
-    let busy = Answer::Refused(Refusal::Busy);
-    assert_eq!(*out.responses, [(CallId(336), busy)]);
+    let busy_response = Answer::Refused(Refusal::Busy);
+    assert_eq!(*out.responses, [(CallId(336), busy_response)]);
     gateway.abandon(CallId(1));
     gateway.call(Time::ZERO, call(337), &mut out);
     assert_eq!(out.responses.len(), 1);

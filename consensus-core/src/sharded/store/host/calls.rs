@@ -18,20 +18,20 @@ pub(super) struct RequestDeduplicator {
 }
 
 impl RequestDeduplicator {
-    /// Records request `id`, and returns whether it is the newest for `call`.
-    pub(super) fn admit(&mut self, call: u64, id: u64) -> bool {
-        let newest_id = self.newest_request_by_call.get(&call).copied();
-        if Some(id) <= self.evicted_through.max(newest_id) {
+    /// Records request `request_id`, and returns whether it is the newest for `call_number`.
+    pub(super) fn admit(&mut self, call_number: u64, request_id: u64) -> bool {
+        let newest_id = self.newest_request_by_call.get(&call_number).copied();
+        if Some(request_id) <= self.evicted_through.max(newest_id) {
             return false;
         }
-        if let Some(previous_id) = self.newest_request_by_call.insert(call, id) {
+        if let Some(previous_id) = self.newest_request_by_call.insert(call_number, request_id) {
             self.call_by_request.remove(&previous_id);
         }
-        self.call_by_request.insert(id, call);
+        self.call_by_request.insert(request_id, call_number);
         if self.newest_request_by_call.len() > TRACKED_CALLS_MAX
-            && let Some((oldest_id, call)) = self.call_by_request.pop_first()
+            && let Some((oldest_id, call_number)) = self.call_by_request.pop_first()
         {
-            self.newest_request_by_call.remove(&call);
+            self.newest_request_by_call.remove(&call_number);
             self.evicted_through = Some(oldest_id);
         }
         true
@@ -44,13 +44,13 @@ impl RequestDeduplicator {
 /// otherwise each be executed. Session IDs are random, and in practice never collide with these.
 pub(super) fn deduplication_key(
     (machine, origin): (NodeId, u64),
-    call: u64,
+    call_number: u64,
     identity: (ClientId, Sequence),
 ) -> (ClientId, Sequence) {
     match identity {
         (ClientId(0), Sequence(slot @ 1..)) => {
             let client = u128::from(origin) << 80 | u128::from(machine.0) << 64 | u128::from(slot);
-            (ClientId(!client), Sequence(call))
+            (ClientId(!client), Sequence(call_number))
         }
         other => other,
     }

@@ -2,27 +2,36 @@
 
 use super::{calls::TRACKED_CALLS_MAX, *};
 
-fn submit(hosted_shard: &mut HostedShard, call: u64, id: u64) -> Vec<Request> {
-    submit_from(hosted_shard, NodeId(1), ClientId(call.into()), call, id)
+fn submit(hosted_shard: &mut HostedShard, call_number: u64, request_id: u64) -> Vec<Request> {
+    submit_from(
+        hosted_shard,
+        NodeId(1),
+        ClientId(call_number.into()),
+        call_number,
+        request_id,
+    )
 }
 
 fn submit_from(
     hosted_shard: &mut HostedShard,
     machine: NodeId,
     client: ClientId,
-    call: u64,
-    id: u64,
+    call_number: u64,
+    request_id: u64,
 ) -> Vec<Request> {
     let steps = alloc::vec![Step::Delete { key: "key".into() }];
     let request = ShardRequest::Transact {
         origin: 0,
-        call,
+        call: call_number,
         client,
         sequence: Sequence(1),
         age: 0,
         steps,
     };
-    let requester = Requester { machine, id };
+    let requester = Requester {
+        machine,
+        id: request_id,
+    };
     let mut requests = Vec::new();
     hosted_shard.on_request(requester, kv::encode(&request), &mut requests);
     requests
@@ -33,11 +42,11 @@ fn recovered_shard() -> HostedShard {
     let mut requests = Vec::new();
     let limits = Limits::default();
     let mut hosted_shard = HostedShard::new(NodeId(1), 1, Boot(1), &limits, &mut requests);
-    let in_doubt = Event::InDoubt {
+    let in_doubt_event = Event::InDoubt {
         token: Token(1),
         transactions: Vec::new(),
     };
-    hosted_shard.on_event(in_doubt, &mut requests);
+    hosted_shard.on_event(in_doubt_event, &mut requests);
     hosted_shard
 }
 
@@ -70,8 +79,8 @@ fn calls_from_a_new_disk_are_not_duplicates_of_calls_from_the_old_disk() {
 fn a_call_without_a_session_begins_one_transaction() {
     let mut hosted_shard = recovered_shard();
     let mut submit = |machine, call, id| {
-        let (machine, anonymous) = (NodeId(machine), ClientId(0));
-        submit_from(&mut hosted_shard, machine, anonymous, call, id).len()
+        let (machine, no_session) = (NodeId(machine), ClientId(0));
+        submit_from(&mut hosted_shard, machine, no_session, call, id).len()
     };
     assert_eq!([submit(1, 1, 2), submit(1, 1, 3)], [1, 0]);
     assert_eq!(submit(2, 1, 2), 1, "another machine's");
@@ -82,7 +91,7 @@ fn a_call_without_a_session_begins_one_transaction() {
 #[test]
 fn a_call_gets_its_reply_after_more_later_calls_than_the_shard_tracks() {
     let mut hosted_shard = recovered_shard();
-    let calls = TRACKED_CALLS_MAX as u64 + 1;
+    let call_count = TRACKED_CALLS_MAX as u64 + 1;
     let first_requests = submit(&mut hosted_shard, 1, 1);
     let Some(Request::Node {
         request: atomic_commit::Request::Begin { token, .. },
@@ -91,8 +100,8 @@ fn a_call_gets_its_reply_after_more_later_calls_than_the_shard_tracks() {
     else {
         panic!("not begun: {first_requests:?}");
     };
-    (2..=calls).for_each(|call| assert_eq!(submit(&mut hosted_shard, call, call).len(), 1));
-    let retry_id = calls + 1;
+    (2..=call_count).for_each(|call| assert_eq!(submit(&mut hosted_shard, call, call).len(), 1));
+    let retry_id = call_count + 1;
     assert_eq!(
         submit(&mut hosted_shard, 1, retry_id),
         [],
@@ -106,16 +115,16 @@ fn a_call_gets_its_reply_after_more_later_calls_than_the_shard_tracks() {
         sequence: 1,
     };
     let token = *token;
-    let started = Event::Started { token, transaction };
-    let ended = Event::Ended {
+    let started_event = Event::Started { token, transaction };
+    let ended_event = Event::Ended {
         token,
         transaction,
         outcome: Outcome::Commit,
         reason: AbortReason::None,
     };
     let mut requests = Vec::new();
-    hosted_shard.on_event(started, &mut requests);
-    hosted_shard.on_event(ended, &mut requests);
+    hosted_shard.on_event(started_event, &mut requests);
+    hosted_shard.on_event(ended_event, &mut requests);
     let replied_id = requests.iter().find_map(|request| match request {
         Request::Answer { id, .. } => Some(*id),
         _ => None,

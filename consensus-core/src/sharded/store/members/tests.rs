@@ -14,12 +14,12 @@ fn member(node: u16, disk: u128) -> Member {
 }
 
 /// Machines 1 and 2 vote. The third has a disk and perhaps a vote, or is removed.
-fn group(index: u64, third: Option<(u128, bool)>) -> Group {
+fn group(index: u64, third_machine: Option<(u128, bool)>) -> Group {
     let mut members = Membership {
         voters: vec![member(1, 0), member(2, 0)],
         ..Membership::default()
     };
-    match third {
+    match third_machine {
         Some((disk, true)) => members.voters.push(member(3, disk)),
         Some((disk, false)) => members.learners.push(member(3, disk)),
         None => {}
@@ -185,7 +185,7 @@ fn replies_to_an_earlier_request_are_ignored() {
 
 #[test]
 fn the_combined_role_and_disk_require_all_shards_to_agree() {
-    for (first, second, combined) in [
+    for (first_listing, second_listing, combined) in [
         (Some((0, true)), Some((0, true)), Some((0, true))),
         (None, Some((0, true)), Some((0, false))),
         (None, None, None),
@@ -200,14 +200,17 @@ fn the_combined_role_and_disk_require_all_shards_to_agree() {
         ),
     ] {
         let mut manager = Machine::new().manager;
-        assert_eq!(manager.update_membership(NodeId(1), group(2, first)), None);
-        let is_settled = first == second;
+        assert_eq!(
+            manager.update_membership(NodeId(1), group(2, first_listing)),
+            None
+        );
+        let is_settled = first_listing == second_listing;
         let combined = Group {
             is_settled,
             ..group(5, combined)
         };
         assert_eq!(
-            manager.update_membership(NodeId(2), group(3, second)),
+            manager.update_membership(NodeId(2), group(3, second_listing)),
             Some(combined)
         );
     }

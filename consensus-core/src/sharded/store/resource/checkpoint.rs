@@ -66,13 +66,13 @@ impl Encoder {
         self.buffer.shrink_to_fit();
         let buffer = Bytes::from(self.buffer);
         // A key's last occurrence is its current value. If that is small, no occurrence has its length.
-        for (key, position) in self.large_values {
+        for (key, value_range) in self.large_values {
             if let Some(Item {
                 value: Some(value), ..
             }) = items.get_mut(&key)
-                && value.len() == position.len()
+                && value.len() == value_range.len()
             {
-                *value = buffer.slice(position);
+                *value = buffer.slice(value_range);
             }
         }
         buffer.slice(start..)
@@ -82,46 +82,48 @@ impl Encoder {
 impl Store {
     /// The size of a checkpoint that is taken now, and the bytes by which it shortens the log.
     pub(in super::super) fn checkpoint_effect(&self) -> (usize, usize) {
-        let size = self.item_bytes + CALL_BYTES * self.last_calls.len();
+        let checkpoint_bytes = self.item_bytes + CALL_BYTES * self.last_calls.len();
         (
-            size,
-            (self.last_checkpoint_bytes + self.bytes_since_checkpoint).saturating_sub(size),
+            checkpoint_bytes,
+            (self.last_checkpoint_bytes + self.bytes_since_checkpoint)
+                .saturating_sub(checkpoint_bytes),
         )
     }
 
-    /// Whether to begin a checkpoint, if this is number `shard` of `shards`.
-    pub(in super::super) fn is_checkpoint_due(&self, shard: u16, shards: u16) -> bool {
+    /// Whether to begin a checkpoint, if this is number `shard` of `shard_count`.
+    pub(in super::super) fn is_checkpoint_due(&self, shard: u16, shard_count: u16) -> bool {
         let has_enough_commits = self.applied.len() >= self.checkpoint_every
             || self.bytes_since_checkpoint >= CHECKPOINT_BYTES;
         // A checkpoint frees only the log that later commits have made obsolete. While commits add
         // keys, it would be about as large as the log that it replaces.
-        let (size, obsolete_bytes) = self.checkpoint_effect();
-        let mut interval =
-            growth::default_log_bytes_before_rewrite(size).min(size.max(LONG_INTERVAL_BYTES));
+        let (checkpoint_bytes, obsolete_bytes) = self.checkpoint_effect();
+        let mut interval_bytes = growth::default_log_bytes_before_rewrite(checkpoint_bytes)
+            .min(checkpoint_bytes.max(LONG_INTERVAL_BYTES));
         // A shard takes the most memory during a checkpoint, and evenly loaded shards would all
         // reach that point together. Staggering their first large checkpoints keeps them apart.
         if growth::default_log_bytes_before_rewrite(self.last_checkpoint_bytes) == 0 {
-            interval = interval / usize::from(shards) * usize::from(shard);
+            interval_bytes = interval_bytes / usize::from(shard_count) * usize::from(shard);
         }
         has_enough_commits
-            && obsolete_bytes >= interval
+            && obsolete_bytes >= interval_bytes
             && self.bytes_since_checkpoint >= self.postponed_until_bytes
     }
 
     /// Postpones a large checkpoint until this leader has served for a while. An interrupted one
     /// stays on every disk, so a series of short-lived leaders must not each begin another.
     pub(in super::super) fn postpone_checkpoint(&mut self) {
-        let (size, _) = self.checkpoint_effect();
+        let (checkpoint_bytes, _) = self.checkpoint_effect();
         self.postponed_until_bytes = self.bytes_since_checkpoint
-            + growth::default_log_bytes_before_rewrite(size) / PROBATION_DIVISOR;
+            + growth::default_log_bytes_before_rewrite(checkpoint_bytes) / PROBATION_DIVISOR;
     }
 
-    /// Begins a checkpoint unless one is being encoded. Then encodes about `bytes` of it, plus the
+    /// Begins a checkpoint unless one is being encoded. Then encodes about `step_bytes` of it, plus the
     /// share of the commits since the last step. Returns the checkpoint once it is complete.
-    pub(in super::super) fn encode_checkpoint(&mut self, bytes: usize) -> Option<Bytes> {
+    pub(in super::super) fn encode_checkpoint(&mut self, step_bytes: usize) -> Option<Bytes> {
         let mut encoder = self.encoder.take().unwrap_or_else(|| {
-            let (size, _) = self.checkpoint_effect();
-            let mut buffer = Vec::with_capacity(COUNT_BYTES + size + size / 8);
+            let (checkpoint_bytes, _) = self.checkpoint_effect();
+            let mut buffer =
+                Vec::with_capacity(COUNT_BYTES + checkpoint_bytes + checkpoint_bytes / 8);
             buffer.resize(COUNT_BYTES, 0);
             Encoder {
                 buffer,
@@ -136,8 +138,9 @@ impl Store {
                 &mut encoder.log_bytes_at_last_step,
                 self.bytes_since_checkpoint,
             );
-        let budget = bytes.saturating_add(committed_bytes.saturating_mul(BYTES_PER_COMMITTED_BYTE));
-        let end = encoder.buffer.len().saturating_add(budget);
+        let budget_bytes =
+            step_bytes.saturating_add(committed_bytes.saturating_mul(BYTES_PER_COMMITTED_BYTE));
+        let end = encoder.buffer.len().saturating_add(budget_bytes);
         let lower_bound = encoder
             .cursor
             .take()

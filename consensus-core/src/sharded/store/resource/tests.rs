@@ -76,18 +76,21 @@ fn only_recent_locked_reads_are_retained() {
             .map(|locked_read| locked_read.owner)
             .collect::<Vec<_>>()
     };
-    let (read, write) = (
+    let (read_step, write_step) = (
         Step::Lock { key: key.clone() },
         Step::Put {
             key,
             value: large_value,
         },
     );
-    assert_eq!(lock(1, alloc::vec![read.clone(), write]), []);
+    assert_eq!(lock(1, alloc::vec![read_step.clone(), write_step]), []);
     for sequence in 2..=6 {
-        lock(sequence, alloc::vec![read.clone()]);
+        lock(sequence, alloc::vec![read_step.clone()]);
     }
-    assert_eq!(lock(7, alloc::vec![read]), [4, 5, 6, 7].map(transaction));
+    assert_eq!(
+        lock(7, alloc::vec![read_step]),
+        [4, 5, 6, 7].map(transaction)
+    );
 }
 
 #[test]
@@ -103,8 +106,8 @@ fn the_oldest_client_is_evicted() {
 fn the_result_of_a_transaction_that_waited_long_is_remembered() {
     let mut store = empty_store(1);
     let delayed_redo = prepare(&mut store, 1);
-    let others = 2..=CLIENTS_MAX as u64 + 1;
-    others.for_each(|client| commit(&mut store, client));
+    let other_clients = 2..=CLIENTS_MAX as u64 + 1;
+    other_clients.for_each(|client| commit(&mut store, client));
     store.commit(transaction(1), delayed_redo, &mut Votes::new());
     assert!(store.last_call(ClientId(1)).is_some() && store.last_call(ClientId(2)).is_none());
     // A new host does not evict it first either.
@@ -137,13 +140,13 @@ fn a_stored_item_does_not_pin_its_source_buffer() {
     assert!(put_redo.is_unique());
 
     let state = store.checkpoint().expect("one is due");
-    let mut restored = empty_store(usize::MAX);
-    restored.restore(state.clone());
+    let mut restored_store = empty_store(usize::MAX);
+    restored_store.restore(state.clone());
     // A store shares its own latest checkpoint, and no other.
     commit(&mut store, 3);
     assert!(store.encode_checkpoint(usize::MAX).is_some());
     assert!(state.is_unique());
-    assert_eq!(restored.read(&keys), store.read(&keys));
+    assert_eq!(restored_store.read(&keys), store.read(&keys));
 }
 
 /// A shard's writes form one record, which every replica holds in memory and every new leader
@@ -205,9 +208,12 @@ fn checkpoints_of_a_large_state_take_fewer_bytes_than_the_commits_between_them()
     }
     // From here on the state has its full size.
     checkpoints.retain(|(sequence, _)| *sequence > 500);
-    let bytes: usize = checkpoints.iter().map(|(_, bytes)| bytes).sum();
+    let checkpoint_bytes: usize = checkpoints
+        .iter()
+        .map(|(_, checkpoint_bytes)| checkpoint_bytes)
+        .sum();
     assert!(
-        checkpoints.len() >= 2 && bytes < 1_000 * value.len(),
+        checkpoints.len() >= 2 && checkpoint_bytes < 1_000 * value.len(),
         "{checkpoints:?}"
     );
 }
@@ -251,21 +257,29 @@ fn put(store: &mut Store, sequence: u64, key: u64, bytes: usize) {
 fn a_checkpoint_in_steps_restores_the_state_at_its_last_step() {
     let mut store = empty_store(1);
     (1..=1_000).for_each(|sequence| put(&mut store, sequence, 2 * sequence, 1_000));
-    let mut steps = 0;
+    let mut step_count = 0;
     let state = loop {
         if let Some(state) = store.encode_checkpoint(0) {
             break state;
         }
-        steps += 1;
+        step_count += 1;
         // Old and new keys on both sides of the cursor, and one key repeatedly.
-        put(&mut store, 1_000 + 2 * steps, steps * 617 % 2_100, 10);
-        put(&mut store, 1_001 + 2 * steps, 2, 10);
+        put(
+            &mut store,
+            1_000 + 2 * step_count,
+            step_count * 617 % 2_100,
+            10,
+        );
+        put(&mut store, 1_001 + 2 * step_count, 2, 10);
     };
-    assert!((50..200).contains(&steps), "{steps} steps");
-    let mut restored = empty_store(1);
-    restored.restore(state);
-    assert!(restored.items == store.items);
-    assert_eq!(restored.checkpoint_effect().0, store.checkpoint_effect().0);
+    assert!((50..200).contains(&step_count), "{step_count} steps");
+    let mut restored_store = empty_store(1);
+    restored_store.restore(state);
+    assert!(restored_store.items == store.items);
+    assert_eq!(
+        restored_store.checkpoint_effect().0,
+        store.checkpoint_effect().0
+    );
 }
 
 #[test]
@@ -277,12 +291,12 @@ fn large_values_share_the_memory_of_the_checkpoint() {
     for (key, bytes) in [(1, 4_000), (2, 5_000), (3, 10)] {
         put(&mut store, 100 + key, key, bytes);
     }
-    let expected = store.items.clone();
+    let expected_items = store.items.clone();
     let state = store.encode_checkpoint(usize::MAX).expect("the last step");
-    assert!(store.items == expected);
+    assert!(store.items == expected_items);
     let values = store.items.values().filter_map(|item| item.value.as_ref());
-    let shared = values.filter(|value| state.as_ptr_range().contains(&value.as_ptr()));
-    assert_eq!(shared.count(), 99);
+    let shared_values = values.filter(|value| state.as_ptr_range().contains(&value.as_ptr()));
+    assert_eq!(shared_values.count(), 99);
 }
 
 #[test]
@@ -314,9 +328,9 @@ fn an_undecodable_checkpoint_is_reported_and_never_replaced() {
     let mut store = empty_store(1);
     commit(&mut store, 1);
     let state = store.checkpoint().expect("one is due");
-    let mut restored = empty_store(1);
-    restored.restore(state.slice(..state.len() - 1));
-    assert!(restored.restore_failure().is_some());
-    commit(&mut restored, 2);
-    assert_eq!(restored.checkpoint(), None);
+    let mut restored_store = empty_store(1);
+    restored_store.restore(state.slice(..state.len() - 1));
+    assert!(restored_store.restore_failure().is_some());
+    commit(&mut restored_store, 2);
+    assert_eq!(restored_store.checkpoint(), None);
 }

@@ -32,8 +32,8 @@ impl LogWords {
             }),
             ["members", members @ ..] => self.expect_members(members, node),
             ["rejected", reason] => match self.rejection_reasons.get(&node) {
-                Some(actual) if actual.starts_with(reason) => Ok(()),
-                Some(actual) => Err(format!("the last reason was {actual}")),
+                Some(actual_reason) if actual_reason.starts_with(reason) => Ok(()),
+                Some(actual_reason) => Err(format!("the last reason was {actual_reason}")),
                 None => Err("nothing was rejected".to_string()),
             },
             ["waiting"] => ensure(self.is_waiting(Some(node)), "nobody waits there"),
@@ -73,8 +73,8 @@ impl LogWords {
             parse_index(index_text)?,
         );
         match self.snapshots_to_send.get(&link) {
-            Some(actual) if *actual == log_index => Ok(()),
-            Some(actual) => Err(format!("it was told to send one at {actual}")),
+            Some(actual_index) if *actual_index == log_index => Ok(()),
+            Some(actual_index) => Err(format!("it was told to send one at {actual_index}")),
             None => Err("it was told to send none".to_string()),
         }
     }
@@ -91,11 +91,11 @@ impl LogWords {
         at_node: Option<NodeId>,
     ) -> Result<(), String> {
         let mut was_reported = false;
-        for ((log_index, node), actual) in &self.committed {
+        for ((log_index, node), actual_text) in &self.committed {
             if *log_index == index && at_node.is_none_or(|at_node| at_node == *node) {
                 was_reported = true;
-                if !matches_text(actual, text) {
-                    return Err(format!("{} was told {actual}", node_name(*node)));
+                if !matches_text(actual_text, text) {
+                    return Err(format!("{} was told {actual_text}", node_name(*node)));
                 }
             }
         }
@@ -110,17 +110,19 @@ impl LogWords {
         };
         match self.committed.iter().find(is_match) {
             None => Ok(()),
-            Some(((_, node), actual)) => Err(format!("{} was told {actual}", node_name(*node))),
+            Some(((_, node), actual_text)) => {
+                Err(format!("{} was told {actual_text}", node_name(*node)))
+            }
         }
     }
 
     /// The first entry with this text that was reported as committed, at node `at_node` or
     /// anywhere.
     fn find_committed(&self, text: &str, at_node: Option<NodeId>) -> Option<(Index, NodeId)> {
-        let reported = self.committed.iter().find(|((_, node), actual)| {
-            matches_text(actual, text) && at_node.is_none_or(|at_node| at_node == *node)
+        let reported_entry = self.committed.iter().find(|((_, node), actual_text)| {
+            matches_text(actual_text, text) && at_node.is_none_or(|at_node| at_node == *node)
         });
-        reported.map(|(key, _)| *key)
+        reported_entry.map(|(key, _)| *key)
     }
 
     fn expect_leader(
@@ -133,36 +135,36 @@ impl LogWords {
             "nobody" => None,
             leader => Some(parse_node(leader)?),
         };
-        let is_expected = |reported: Option<NodeId>| match is_negated {
-            false => reported == leader,
-            true => reported.is_some() && reported != leader,
+        let is_expected = |reported_leader: Option<NodeId>| match is_negated {
+            false => reported_leader == leader,
+            true => reported_leader.is_some() && reported_leader != leader,
         };
-        let mut reported = self
+        let mut reports = self
             .leaders
             .iter()
             .filter(|(node, _)| at_node.is_none_or(|at_node| at_node == **node));
         // If no node has reported anything, only `leader nobody` holds.
-        if reported.clone().next().is_none() {
+        if reports.clone().next().is_none() {
             return match at_node {
                 Some(_) => Err("it was told nothing".to_string()),
                 None if leader.is_none() && !is_negated => Ok(()),
                 None => Err("no node was told who leads".to_string()),
             };
         }
-        match reported.find(|(_, (_, reported))| !is_expected(*reported)) {
+        match reports.find(|(_, (_, reported_leader))| !is_expected(*reported_leader)) {
             None => Ok(()),
-            Some((node, (_, reported))) => Err(format!(
+            Some((node, (_, reported_leader))) => Err(format!(
                 "{} was told that {} leads",
                 node_name(*node),
-                reported.map_or("nobody".to_string(), node_name)
+                reported_leader.map_or("nobody".to_string(), node_name)
             )),
         }
     }
 
     fn expect_agreed_leader(&self) -> Result<(), String> {
-        let mut reported = self.leaders.values().map(|(_, leader)| *leader);
-        match reported.next() {
-            Some(Some(leader)) if reported.all(|other| other == Some(leader)) => Ok(()),
+        let mut reported_leaders = self.leaders.values().map(|(_, leader)| *leader);
+        match reported_leaders.next() {
+            Some(Some(leader)) if reported_leaders.all(|other| other == Some(leader)) => Ok(()),
             _ => Err("they were not all told of the same leader".to_string()),
         }
     }
@@ -184,29 +186,29 @@ impl LogWords {
         }
     }
 
-    fn expect_members(&self, expected: &[&str], at_node: NodeId) -> Result<(), String> {
+    fn expect_members(&self, expected_names: &[&str], at_node: NodeId) -> Result<(), String> {
         let members = self.members.get(&at_node).ok_or("it was told nothing")?;
         let voters = members.voters.iter().map(|m| node_name(m.node));
         let learners = members
             .learners
             .iter()
             .map(|m| format!("({})", node_name(m.node)));
-        let plus = (!members.outgoing.is_empty()).then(|| "+".to_string());
+        let separator = (!members.outgoing.is_empty()).then(|| "+".to_string());
         let outgoing = members.outgoing.iter().map(|m| node_name(m.node));
-        let joint = plus.into_iter().chain(outgoing);
-        let actual: Vec<String> = voters.chain(joint).chain(learners).collect();
-        if actual == expected {
+        let joint_names = separator.into_iter().chain(outgoing);
+        let actual_names: Vec<String> = voters.chain(joint_names).chain(learners).collect();
+        if actual_names == expected_names {
             Ok(())
         } else {
-            Err(format!("it was told {}", actual.join(" ")))
+            Err(format!("it was told {}", actual_names.join(" ")))
         }
     }
 }
 
-/// Whether `text` matches an entry that the transcript shows as `actual`. Transcripts escape `é` as
+/// Whether `text` matches an entry that the transcript shows as `actual_text`. Transcripts escape `é` as
 /// `\xc3\xa9` and `'` as `\'`; a scenario may use either form.
-fn matches_text(actual: &str, text: &str) -> bool {
-    actual == text || text.as_bytes().escape_ascii().to_string() == actual
+fn matches_text(actual_text: &str, text: &str) -> bool {
+    actual_text == text || text.as_bytes().escape_ascii().to_string() == actual_text
 }
 
 fn ensure(condition: bool, error: &str) -> Result<(), String> {
@@ -234,10 +236,10 @@ mod tests {
     #[test]
     fn nodes_that_are_all_down_have_no_leader() {
         let mut words = LogWords::default();
-        let holds = |words: &LogWords, expected: &str| {
-            let expected: Vec<&str> = expected.split(' ').collect();
+        let holds = |words: &LogWords, expectation: &str| {
+            let expectation: Vec<&str> = expectation.split(' ').collect();
             words
-                .check(&expected)
+                .check(&expectation)
                 .expect("it is an expectation")
                 .is_ok()
         };

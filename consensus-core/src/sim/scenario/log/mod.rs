@@ -97,8 +97,8 @@ fn node_name(node: NodeId) -> String {
 }
 
 fn parse_index(text: &str) -> Result<Index, String> {
-    let number = text.parse().map(Index);
-    number.map_err(|_| format!("`{text}` is not a log position"))
+    let parsed_index = text.parse().map(Index);
+    parsed_index.map_err(|_| format!("`{text}` is not a log position"))
 }
 
 fn parse_change(text: &str) -> Result<MemberChange, String> {
@@ -169,12 +169,14 @@ impl LogWords {
         &mut self,
         verb: &str,
         node: NodeId,
-        rest: &[&str],
+        arguments: &[&str],
     ) -> Result<Request, String> {
-        Ok(match (verb, rest) {
+        Ok(match (verb, arguments) {
             ("propose", [_, ..]) => {
                 let mut commands = Commands::default();
-                rest.iter().for_each(|word| commands.push(word.as_bytes()));
+                arguments
+                    .iter()
+                    .for_each(|word| commands.push(word.as_bytes()));
                 let token = Some(self.new_token(node));
                 Request::Propose { token, commands }
             }
@@ -185,7 +187,7 @@ impl LogWords {
                 Request::Read { token }
             }
             ("change", [_, ..]) => Request::ChangeMembers {
-                changes: rest
+                changes: arguments
                     .join(" ")
                     .split(',')
                     .map(parse_change)
@@ -246,7 +248,7 @@ where
     const EXAMPLES: &'static [&'static str] = EXAMPLES;
 
     fn request(&mut self, words: &[&str]) -> Option<Result<(NodeId, A::Request), String>> {
-        let [verb, node, rest @ ..] = words else {
+        let [verb, node, arguments @ ..] = words else {
             return None;
         };
         let verbs = [
@@ -254,7 +256,7 @@ where
         ];
         verbs.contains(verb).then(|| {
             let node = self.resolve_node(node)?;
-            Ok((node, self.parse_request(verb, node, rest)?))
+            Ok((node, self.parse_request(verb, node, arguments)?))
         })
     }
 

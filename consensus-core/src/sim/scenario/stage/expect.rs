@@ -84,19 +84,21 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
                 let status = plain(&format!("{:?}", process.protocol.status()));
                 ensure(status.contains(text), format!("its status is {status}"))
             }
-            Expect::Up(node, up) => {
+            Expect::Up(node, is_up) => {
                 let node_index = self.node_index(*node)?;
                 ensure(
-                    self.world.nodes[node_index].is_up == *up,
+                    self.world.nodes[node_index].is_up == *is_up,
                     "it is not".to_string(),
                 )
             }
             Expect::Blocked => {
-                let waiting = self.vocabulary.waiting();
-                let in_flight = self.deliverable_slots().len();
+                let waiting_count = self.vocabulary.waiting();
+                let in_flight_count = self.deliverable_slots().len();
                 ensure(
-                    waiting > 0 && in_flight == 0,
-                    format!("{waiting} requests wait and {in_flight} messages are in flight"),
+                    waiting_count > 0 && in_flight_count == 0,
+                    format!(
+                        "{waiting_count} requests wait and {in_flight_count} messages are in flight"
+                    ),
                 )
             }
             Expect::Stuck => {

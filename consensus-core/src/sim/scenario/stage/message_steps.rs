@@ -54,7 +54,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             }
         }
         if slots.is_empty() {
-            let in_flight: Vec<_> = self
+            let in_flight_descriptions: Vec<_> = self
                 .world
                 .typed
                 .in_flight()
@@ -71,7 +71,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
                 .collect();
             return Err(format!(
                 "no such message; in flight are: {}",
-                in_flight.join(", ")
+                in_flight_descriptions.join(", ")
             ));
         }
         Ok(slots)
@@ -79,8 +79,8 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
 
     /// The message with this ID, as shown in traces and the playground.
     fn slot_by_id(&self, id: u64) -> Result<u32, String> {
-        let in_flight = self.world.typed.in_flight();
-        let entry = in_flight.iter().find(|(_, packet)| packet.id == id);
+        let in_flight_packets = self.world.typed.in_flight();
+        let entry = in_flight_packets.iter().find(|(_, packet)| packet.id == id);
         entry
             .map(|(slot, _)| *slot)
             .ok_or_else(|| format!("message {id} is not in flight"))
@@ -110,7 +110,8 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             MessageAction::Hold => self.held_patterns.push(pattern.clone()),
             MessageAction::Release => {
                 let count_before = self.held_patterns.len();
-                self.held_patterns.retain(|hold| hold != pattern);
+                self.held_patterns
+                    .retain(|held_pattern| held_pattern != pattern);
                 if self.held_patterns.len() == count_before {
                     return Err("no `hold` step matches this one".to_string());
                 }
@@ -187,9 +188,12 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
 
     pub(super) fn deliverable_slots(&self) -> Vec<u32> {
         let packets = self.world.typed.in_flight();
-        let is_deliverable = |f: &Packet<A::Message>| {
-            !self.held_ids.contains(&f.id)
-                && !self.held_patterns.iter().any(|hold| Self::matches(f, hold))
+        let is_deliverable = |packet: &Packet<A::Message>| {
+            !self.held_ids.contains(&packet.id)
+                && !self
+                    .held_patterns
+                    .iter()
+                    .any(|pattern| Self::matches(packet, pattern))
         };
         packets
             .iter()

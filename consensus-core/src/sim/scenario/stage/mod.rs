@@ -108,9 +108,9 @@ fn validate_kind<A: Algorithm>(kind: Option<&str>) -> Result<(), String> {
 /// The option that enables quiescence, for any algorithm.
 const QUIESCE_OPTION: &str = "rest";
 
-fn parse_quiesce_after(after: &str) -> Result<u8, String> {
-    let after = after.parse();
-    after.map_err(|_| {
+fn parse_quiesce_after(heartbeat_count: &str) -> Result<u8, String> {
+    let heartbeat_count = heartbeat_count.parse();
+    heartbeat_count.map_err(|_| {
         format!(
             "`{QUIESCE_OPTION}` is a number of heartbeats up to {}",
             u8::MAX
@@ -120,13 +120,13 @@ fn parse_quiesce_after(after: &str) -> Result<u8, String> {
 
 impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
     pub(super) fn new(
-        count: u16,
+        node_count: u16,
         options: &[(String, String)],
         configure: &Configure<'_, A::Options>,
         line: &str,
         watch: Option<Watch<A>>,
     ) -> Result<Self, String> {
-        let members = Members::new((1..=count).map(NodeId)).map_err(|e| e.to_string())?;
+        let members = Members::new((1..=node_count).map(NodeId)).map_err(|e| e.to_string())?;
         let (mut algorithm_options, mut quiesce_after) = (A::Options::default(), None);
         for (name, value) in options {
             if name == QUIESCE_OPTION {
@@ -146,7 +146,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         let mut cluster = Self {
             world,
             vocabulary: W::default(),
-            timing: Timing::new(usize::from(count)),
+            timing: Timing::new(usize::from(node_count)),
             held_patterns: Vec::new(),
             held_ids: Vec::new(),
             release_times: Vec::new(),
@@ -154,7 +154,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             is_timed: false,
             is_ended: false,
         };
-        for node_index in 0..usize::from(count) {
+        for node_index in 0..usize::from(node_count) {
             cluster.world.start(node_index).map_err(|e| e.to_string())?;
         }
         cluster.settle()?;
@@ -228,8 +228,8 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             Step::Mend(links) => self.heal_link(&links)?,
             Step::Pause(targets) => self.pause(targets)?,
             Step::Resume(targets) => self.resume(targets)?,
-            Step::MessageById(verb, id) => self.act_on_message(verb, id)?,
-            Step::Message(verb, pattern) => self.act_on_matching(verb, &pattern)?,
+            Step::MessageById(action, id) => self.act_on_message(action, id)?,
+            Step::Message(action, pattern) => self.act_on_matching(action, &pattern)?,
             Step::DeliverAll => self.deliver_all()?,
             Step::Inject { from, to, bytes } => self.inject(from, to, bytes)?,
             Step::Sync(targets) => {
@@ -241,7 +241,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
                     return Err("there is nothing to sync".to_string());
                 }
             }
-            Step::SyncUpTo(node, record) => self.sync_up_to(node, Lsn(record))?,
+            Step::SyncUpTo(node, lsn) => self.sync_up_to(node, Lsn(lsn))?,
             Step::FailSync(node) => self.fail_sync(node)?,
             Step::Crash(targets, keep) => self.crash(targets, keep)?,
             Step::Restart(targets) => self.restart(targets)?,
@@ -255,12 +255,15 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             }
             Step::Reclaim(node) => {
                 let node_index = self.node_index(node)?;
-                let before = self.world.nodes[node_index].disk.last_lsn().next();
-                self.input(node_index, Input::Reclaim(before))?;
+                let reclaim_before = self.world.nodes[node_index].disk.last_lsn().next();
+                self.input(node_index, Input::Reclaim(reclaim_before))?;
             }
-            Step::ReportUnreachable { lost, at } => {
-                self.node_index(lost)?;
-                self.input(self.node_index(at)?, Input::Unreachable(lost))?;
+            Step::ReportUnreachable {
+                lost: lost_node,
+                at: at_node,
+            } => {
+                self.node_index(lost_node)?;
+                self.input(self.node_index(at_node)?, Input::Unreachable(lost_node))?;
             }
             Step::Tick { timer, node } => self.tick(&timer, node)?,
             Step::Advance(duration) => self.advance(duration)?,
@@ -362,10 +365,10 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         if !node.is_up || !node.disk.is_dirty() {
             return Ok(false);
         }
-        let upto = node.disk.start_sync();
+        let target_lsn = node.disk.start_sync();
         self.world
             .driver()
-            .on_sync_finished(node_index, upto)
+            .on_sync_finished(node_index, target_lsn)
             .map_err(|e| e.to_string())?;
         Ok(true)
     }
@@ -380,8 +383,8 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
                 disk.last_lsn()
             ));
         }
-        let upto = disk.start_sync_up_to(lsn);
-        let result = self.world.driver().on_sync_finished(node_index, upto);
+        let target_lsn = disk.start_sync_up_to(lsn);
+        let result = self.world.driver().on_sync_finished(node_index, target_lsn);
         result.map_err(|e| e.to_string())
     }
 
@@ -394,10 +397,10 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         node.disk.fails_next_sync = true;
         // Take the harder case, in which no unsynced record survives.
         self.world.crash_damage = (true, false);
-        let upto = self.world.nodes[node_index].disk.start_sync();
+        let target_lsn = self.world.nodes[node_index].disk.start_sync();
         self.world
             .driver()
-            .on_sync_finished(node_index, upto)
+            .on_sync_finished(node_index, target_lsn)
             .map_err(|e| e.to_string())?;
         self.on_stopped(node_index);
         Ok(())

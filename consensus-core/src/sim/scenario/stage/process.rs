@@ -23,8 +23,8 @@ use core::time::Duration;
 impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
     pub(super) fn crash(&mut self, targets: NodeSelector, keep: Keep) -> Result<(), String> {
         for node_index in self.node_indexes(targets)? {
-            let crashed = self.world.crash(node_index, Some(keep));
-            if !crashed && targets != NodeSelector::All {
+            let has_crashed = self.world.crash(node_index, Some(keep));
+            if !has_crashed && targets != NodeSelector::All {
                 return Err("it is already down".to_string());
             }
             self.on_stopped(node_index);
@@ -50,24 +50,24 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
 
     /// Starts a node. Returns whether it was down and is now running.
     fn start(&mut self, node_index: usize) -> Result<bool, String> {
-        let started = self.world.start(node_index).map_err(|e| e.to_string())?;
-        if started {
+        let has_started = self.world.start(node_index).map_err(|e| e.to_string())?;
+        if has_started {
             self.vocabulary.restarted(self.world.nodes[node_index].id);
         }
-        Ok(started)
+        Ok(has_started)
     }
 
     pub(super) fn restart(&mut self, targets: NodeSelector) -> Result<(), String> {
         for node_index in self.node_indexes(targets)? {
             let damage = self.world.nodes[node_index].disk.damage;
-            let started = self.start(node_index)?;
+            let has_started = self.start(node_index)?;
             match damage {
                 Some(kind) => {
                     let text = format!("does not start: {kind}");
                     self.world
                         .trace_event(Some(node_index), || What::Fault(text));
                 }
-                None if !started && targets != NodeSelector::All => {
+                None if !has_started && targets != NodeSelector::All => {
                     return Err("it is already running".to_string());
                 }
                 None => {}
@@ -76,7 +76,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         Ok(())
     }
 
-    pub(super) fn tick(&mut self, timer: &str, node: NodeId) -> Result<(), String> {
+    pub(super) fn tick(&mut self, timer_name: &str, node: NodeId) -> Result<(), String> {
         let node_index = self.node_index(node)?;
         let Some(process) = &mut self.world.typed.processes[node_index] else {
             return Err("it is down".to_string());
@@ -84,7 +84,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         let pending_timers: Vec<_> = process.timers.iter().map(|(_, timer)| timer).collect();
         let matching_timer = pending_timers
             .iter()
-            .find(|pending| format!("{pending:?}").starts_with(timer))
+            .find(|pending_timer| format!("{pending_timer:?}").starts_with(timer_name))
             .copied();
         let Some(matching_timer) = matching_timer else {
             return Err(format!(
@@ -165,8 +165,9 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
     pub(super) fn run_for(&mut self, duration: Duration) -> Result<(), String> {
         let end = self.world.now() + duration;
         let has_elapsed = |cluster: &mut Self| {
-            let next = cluster.next_timer().map(|(deadline, _)| deadline);
-            cluster.deliverable_slots().is_empty() && next.is_none_or(|deadline| deadline > end)
+            let next_deadline = cluster.next_timer().map(|(deadline, _)| deadline);
+            cluster.deliverable_slots().is_empty()
+                && next_deadline.is_none_or(|deadline| deadline > end)
         };
         if !self.run_until(has_elapsed)? {
             return Err(self.describe_pending_work());
@@ -206,8 +207,8 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             if process.protocol.leader() == Some(node) {
                 return Ok(());
             }
-            let timer = self.world.next_wake(node_index);
-            match (self.deliverable_slots().first(), timer) {
+            let next_deadline = self.world.next_wake(node_index);
+            match (self.deliverable_slots().first(), next_deadline) {
                 (Some(slot), _) => self.deliver_if_open(*slot)?,
                 (None, Some(deadline)) if deadline <= end => self.expire(deadline, node_index)?,
                 (None, _) => break,

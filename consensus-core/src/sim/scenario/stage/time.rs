@@ -67,11 +67,11 @@ impl Timing {
         Chance::new(hash.finish(), purpose)
     }
 
-    /// A random duration between 80 % and 120 % of `duration`.
-    fn jittered(&self, duration: u64, purpose: u64, id: u64) -> u64 {
-        let min = duration - duration / 5;
+    /// A random duration between 80 % and 120 % of `duration_nanos`.
+    fn jittered(&self, duration_nanos: u64, purpose: u64, id: u64) -> u64 {
+        let min_nanos = duration_nanos - duration_nanos / 5;
         self.rng_for(purpose, id)
-            .within(min..=duration + duration / 5)
+            .within(min_nanos..=duration_nanos + duration_nanos / 5)
     }
 }
 
@@ -99,8 +99,11 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             .rev()
             .find(|(id, _)| *id == packet.id);
         let departed_at = release.map_or(packet.sent_at, |(_, released_at)| *released_at);
-        let (duration, _) = self.timing.link(packet.from.into(), packet.to.into());
-        departed_at + self.timing.jittered(duration, purpose::NETWORK, packet.id)
+        let (delay_nanos, _) = self.timing.link(packet.from.into(), packet.to.into());
+        departed_at
+            + self
+                .timing
+                .jittered(delay_nanos, purpose::NETWORK, packet.id)
     }
 
     fn next_due(&self) -> Option<(u64, NextEvent)> {
@@ -181,8 +184,8 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
 
     fn finish_sync(&mut self, node_index: usize) -> Result<(), String> {
         match self.timing.syncs_in_flight[node_index].take() {
-            Some((_, upto)) => {
-                let result = self.world.driver().on_sync_finished(node_index, upto);
+            Some((_, target_lsn)) => {
+                let result = self.world.driver().on_sync_finished(node_index, target_lsn);
                 result.map_err(|violation| violation.to_string())
             }
             None => Ok(()),
@@ -196,8 +199,8 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         self.release_times
             .retain(|(released_id, _)| *released_id != id);
         let (from, to) = (usize::from(packet.from), usize::from(packet.to));
-        let (_, rate) = self.timing.link(from, to);
-        let is_lost = self.timing.rng_for(purpose::FAULT, id).hits(rate);
+        let (_, loss_rate) = self.timing.link(from, to);
+        let is_lost = self.timing.rng_for(purpose::FAULT, id).hits(loss_rate);
         if is_lost || !self.world.network.is_open(from, to) {
             self.trace_loss(&packet);
             return Ok(());
@@ -226,11 +229,11 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
     pub(super) fn sync_automatically(&mut self, node_index: usize) -> Result<(), String> {
         let now = self.world.now;
         match self.timing.sync_modes[node_index] {
-            SyncMode::Delayed(duration) if self.is_timed => {
-                let upto = self.world.nodes[node_index].disk.start_sync();
-                let id = upto.0 << 8 | node_index as u64;
-                let duration = self.timing.jittered(duration, purpose::DISK, id);
-                self.timing.syncs_in_flight[node_index] = Some((now + duration, upto));
+            SyncMode::Delayed(duration_nanos) if self.is_timed => {
+                let target_lsn = self.world.nodes[node_index].disk.start_sync();
+                let sync_id = target_lsn.0 << 8 | node_index as u64;
+                let duration_nanos = self.timing.jittered(duration_nanos, purpose::DISK, sync_id);
+                self.timing.syncs_in_flight[node_index] = Some((now + duration_nanos, target_lsn));
                 Ok(())
             }
             SyncMode::Delayed(_) if self.timing.syncs_in_flight[node_index].is_some() => {
@@ -252,8 +255,8 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             .flat_map(|from| to.iter().map(|to| (*from, *to)));
         let mut pairs: Vec<_> = pairs.filter(|(from, to)| from != to).collect();
         if link.is_bidirectional {
-            let reversed: Vec<_> = pairs.iter().map(|(from, to)| (*to, *from)).collect();
-            pairs.extend(reversed);
+            let reversed_pairs: Vec<_> = pairs.iter().map(|(from, to)| (*to, *from)).collect();
+            pairs.extend(reversed_pairs);
         }
         Ok(pairs)
     }
