@@ -25,9 +25,9 @@ type Network = Vec<(NodeId, NodeId, Bytes)>;
 
 /// One workload for both drivers. The event handlers return the number of completed commands.
 trait Workload<P: NodeProtocol> {
-    fn request(number: u64) -> P::Request;
+    fn request(command_number: u64) -> P::Request;
     fn on_event(event: P::Event, respond: impl FnMut(P::Request)) -> u64;
-    fn submit(node: &mut Node<P, MemoryStore>, number: u64);
+    fn submit(node: &mut Node<P, MemoryStore>, command_number: u64);
     fn on_node_event(event: EventOf<P>, node: &mut Node<P, MemoryStore>) -> u64;
 }
 
@@ -38,9 +38,9 @@ impl<P, const TRACKED: bool> Workload<P> for Appends<TRACKED>
 where
     P: Algorithm<Request = replicated_log::Request, Event = replicated_log::Event>,
 {
-    fn request(number: u64) -> P::Request {
+    fn request(command_number: u64) -> P::Request {
         replicated_log::Request::Propose {
-            token: TRACKED.then_some(Token(number)),
+            token: TRACKED.then_some(Token(command_number)),
             commands: Commands::one(PAYLOAD),
         }
     }
@@ -52,9 +52,9 @@ where
             _ => 0,
         }
     }
-    fn submit(node: &mut Node<P, MemoryStore>, number: u64) {
+    fn submit(node: &mut Node<P, MemoryStore>, command_number: u64) {
         match TRACKED {
-            true => node.propose(Token(number), PAYLOAD),
+            true => node.propose(Token(command_number), PAYLOAD),
             false => node.propose_batch(Commands::one(PAYLOAD)),
         }
     }
@@ -74,13 +74,13 @@ fn apply(command: &[u8]) -> u64 {
 struct Writes;
 
 impl Workload<paxos::Paxos> for Writes {
-    fn request(number: u64) -> register::Request {
+    fn request(command_number: u64) -> register::Request {
         let instance = register::Instance {
-            key: number.to_be_bytes().to_vec().into(),
+            key: command_number.to_be_bytes().to_vec().into(),
             version: register::Version(1),
         };
         register::Request::Propose {
-            token: Token(number),
+            token: Token(command_number),
             instance,
             value: PAYLOAD.into(),
         }
@@ -88,8 +88,8 @@ impl Workload<paxos::Paxos> for Writes {
     fn on_event(event: register::Event, _: impl FnMut(register::Request)) -> u64 {
         matches!(event, register::Event::Chosen { token: Some(_), .. }).into()
     }
-    fn submit(node: &mut paxos::Node<MemoryStore>, number: u64) {
-        node.request(Self::request(number));
+    fn submit(node: &mut paxos::Node<MemoryStore>, command_number: u64) {
+        node.request(Self::request(command_number));
     }
     fn on_node_event(event: register::Event, _: &mut paxos::Node<MemoryStore>) -> u64 {
         Self::on_event(event, drop)
@@ -102,9 +102,9 @@ impl<P> Workload<P> for Transactions
 where
     P: Algorithm<Request = atomic_commit::Request, Event = atomic_commit::Event>,
 {
-    fn request(number: u64) -> P::Request {
+    fn request(command_number: u64) -> P::Request {
         atomic_commit::Request::Begin {
-            token: Token(number),
+            token: Token(command_number),
             work: MEMBERS.map(|id| (id, PAYLOAD.into())).into(),
         }
     }
@@ -124,8 +124,8 @@ where
         }
         0
     }
-    fn submit(node: &mut Node<P, MemoryStore>, number: u64) {
-        node.request(<Self as Workload<P>>::request(number));
+    fn submit(node: &mut Node<P, MemoryStore>, command_number: u64) {
+        node.request(<Self as Workload<P>>::request(command_number));
     }
     fn on_node_event(event: P::Event, node: &mut Node<P, MemoryStore>) -> u64 {
         <Self as Workload<P>>::on_event(event, |request| node.request(request))
@@ -135,7 +135,7 @@ where
 trait Driver<P: NodeProtocol> {
     fn start(id: NodeId) -> Self;
     fn known_leader(&self) -> Option<NodeId>;
-    fn submit<W: Workload<P>>(&mut self, number: u64);
+    fn submit<W: Workload<P>>(&mut self, command_number: u64);
     fn deliver(&mut self, from: NodeId, message: Bytes);
     /// Steps if there is anything to do, and returns the number of completed commands.
     fn poll<W: Workload<P>>(&mut self, now: Duration, network: &mut Network) -> Option<u64>;
@@ -150,8 +150,8 @@ impl<P: NodeProtocol> Driver<P> for Node<P, MemoryStore> {
     fn known_leader(&self) -> Option<NodeId> {
         self.leader()
     }
-    fn submit<W: Workload<P>>(&mut self, number: u64) {
-        W::submit(self, number);
+    fn submit<W: Workload<P>>(&mut self, command_number: u64) {
+        W::submit(self, command_number);
     }
     fn deliver(&mut self, from: NodeId, message: Bytes) {
         self.receive(from, message);
@@ -168,7 +168,7 @@ impl<P: NodeProtocol> Driver<P> for Node<P, MemoryStore> {
     }
 }
 
-struct Bare<P: Algorithm> {
+struct BareDriver<P: Algorithm> {
     id: NodeId,
     protocol: P,
     stepper: Stepper<P>,
@@ -177,7 +177,7 @@ struct Bare<P: Algorithm> {
     events: VecDeque<P::Event>,
     store: MemoryStore,
     block: Vec<u8>,
-    blocks: u64,
+    block_count: u64,
     message: Vec<u8>,
 }
 
@@ -201,7 +201,7 @@ impl<M: Wire, E> Outlet<M, E> for Output<'_, E> {
     fn release(&mut self, _: Lsn) {}
 }
 
-impl<P: NodeProtocol> Driver<P> for Bare<P> {
+impl<P: NodeProtocol> Driver<P> for BareDriver<P> {
     fn start(id: NodeId) -> Self {
         let members = Members::new(MEMBERS).expect("distinct members");
         let config = P::config(&P::Options::default(), &members, id).expect("valid defaults");
@@ -214,15 +214,15 @@ impl<P: NodeProtocol> Driver<P> for Bare<P> {
             events: VecDeque::new(),
             store: MemoryStore::new(),
             block: Vec::new(),
-            blocks: 0,
+            block_count: 0,
             message: Vec::new(),
         }
     }
     fn known_leader(&self) -> Option<NodeId> {
         self.protocol.leader()
     }
-    fn submit<W: Workload<P>>(&mut self, number: u64) {
-        self.inputs.push(Input::Request(W::request(number)));
+    fn submit<W: Workload<P>>(&mut self, command_number: u64) {
+        self.inputs.push(Input::Request(W::request(command_number)));
     }
     fn deliver(&mut self, from: NodeId, message: Bytes) {
         let message = Wire::decode(message).expect("a valid message");
@@ -243,19 +243,19 @@ impl<P: NodeProtocol> Driver<P> for Bare<P> {
         while !self.inputs.is_empty() {
             self.stepper
                 .step(&mut self.protocol, now, self.inputs.drain(..), &mut output);
-            let (last, is_forced, records) = self.stepper.take_records();
+            let (last_lsn, is_forced, records) = self.stepper.take_records();
             for record in records {
                 let start = self.block.len();
                 record.encode(&mut self.block);
                 self.block.extend_from_slice(&(start as u32).to_le_bytes());
             }
             if is_forced {
-                self.blocks += 1;
+                self.block_count += 1;
                 self.store
-                    .append(self.blocks, &self.block)
+                    .append(self.block_count, &self.block)
                     .expect("memory does not fail");
                 self.block.clear();
-                self.inputs.push(Input::Durable(last));
+                self.inputs.push(Input::Durable(last_lsn));
             }
         }
         for (timer, delay) in self.stepper.take_timers() {
@@ -274,7 +274,7 @@ impl<P: NodeProtocol> Driver<P> for Bare<P> {
 }
 
 /// Nanoseconds per command, summed over the three nodes.
-fn measure<P: NodeProtocol, W: Workload<P>, D: Driver<P>>(batch: u64) -> f64 {
+fn measure<P: NodeProtocol, W: Workload<P>, D: Driver<P>>(batch_size: u64) -> f64 {
     let (mut nodes, mut network) = (MEMBERS.map(D::start), Network::new());
     let (mut now, mut completed) = (Duration::ZERO, [0; 3]);
     let mut settle = |nodes: &mut [D; 3], elapsed| {
@@ -292,40 +292,40 @@ fn measure<P: NodeProtocol, W: Workload<P>, D: Driver<P>>(batch: u64) -> f64 {
         }
     };
     (0..100).for_each(|_| settle(&mut nodes, Duration::from_millis(10)));
-    let leader = nodes[0]
+    let leader_index = nodes[0]
         .known_leader()
         .map_or(0, |id| usize::from(id.0) - 1);
-    let run = |first: u64| {
+    let time_commands = |first: u64| {
         let start = Instant::now();
-        for number in first..first + COMMANDS {
-            nodes[leader].submit::<W>(number);
-            if (number + 1).is_multiple_of(batch) {
+        for command_number in first..first + COMMANDS {
+            nodes[leader_index].submit::<W>(command_number);
+            if (command_number + 1).is_multiple_of(batch_size) {
                 settle(&mut nodes, Duration::from_micros(10));
             }
         }
         start.elapsed()
     };
     // The first run grows the buffers.
-    let [_, elapsed] = [0, COMMANDS].map(run);
-    assert_eq!(completed[leader], 2 * COMMANDS);
+    let [_, elapsed] = [0, COMMANDS].map(time_commands);
+    assert_eq!(completed[leader_index], 2 * COMMANDS);
     elapsed.as_nanos() as f64 / COMMANDS as f64
 }
 
-fn compare<P: NodeProtocol, W: Workload<P>>(call: &str, pairs: usize) {
-    for batch in [1, 64] {
-        let pair = |_| {
+fn compare<P: NodeProtocol, W: Workload<P>>(method_name: &str, pairs: usize) {
+    for batch_size in [1, 64] {
+        let measure_pair = |_| {
             (
-                measure::<P, W, Bare<P>>(batch),
-                measure::<P, W, Node<P, MemoryStore>>(batch),
+                measure::<P, W, BareDriver<P>>(batch_size),
+                measure::<P, W, Node<P, MemoryStore>>(batch_size),
             )
         };
-        let mut runs: Vec<_> = (0..pairs).map(pair).collect();
+        let mut runs: Vec<_> = (0..pairs).map(measure_pair).collect();
         runs.sort_by(|a, b| (a.1 / a.0).total_cmp(&(b.1 / b.0)));
-        let (bare, node) = runs[pairs / 2];
+        let (bare_ns, node_ns) = runs[pairs / 2];
         println!(
-            "{:<11}{call:<14}{batch:>8}{bare:>12.0}{node:>9.0}{:>7.2}",
+            "{:<11}{method_name:<14}{batch_size:>8}{bare_ns:>12.0}{node_ns:>9.0}{:>7.2}",
             P::NAME,
-            node / bare
+            node_ns / bare_ns
         );
     }
 }

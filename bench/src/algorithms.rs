@@ -152,8 +152,8 @@ mod tests {
 
     #[test]
     fn coordinator_placement_is_validated() {
-        struct Count(usize);
-        impl PlacedVisitor for Count {
+        struct VisitCount(usize);
+        impl PlacedVisitor for VisitCount {
             fn visit<A: Runnable>(&mut self, options: A::Options) {
                 let nodes = (1..=6).map(NodeId);
                 let members = consensus_core::Members::new(nodes).unwrap();
@@ -161,7 +161,7 @@ mod tests {
                 self.0 += 1;
             }
         }
-        let mut count = Count(0);
+        let mut count = VisitCount(0);
         for coordinator in [
             Coordinator::Together,
             Coordinator::Apart,

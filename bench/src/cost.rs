@@ -177,7 +177,7 @@ pub fn markdown<R: Registry>() -> Result<String, String> {
     );
     for rows in rows.chunks(NODES.len()) {
         let name = rows[0].algorithm;
-        let cell = |metric: fn(&Row) -> u64| {
+        let format_cell = |metric: fn(&Row) -> u64| {
             let mut values: Vec<String> = rows.iter().map(|row| metric(row).to_string()).collect();
             if values.iter().all(|value| *value == values[0]) {
                 values.truncate(1);
@@ -187,12 +187,12 @@ pub fn markdown<R: Registry>() -> Result<String, String> {
         let _ = writeln!(
             text,
             "| {name} | {} | {} | {} | {} | {} | {} |",
-            cell(|row| row.cost.delays),
-            cell(|row| row.cost.messages),
-            cell(|row| row.cost.bytes),
-            cell(|row| row.cost.writes),
-            cell(|row| row.cost.sequential_writes),
-            cell(|row| row.survived.into()),
+            format_cell(|row| row.cost.delays),
+            format_cell(|row| row.cost.messages),
+            format_cell(|row| row.cost.bytes),
+            format_cell(|row| row.cost.writes),
+            format_cell(|row| row.cost.sequential_writes),
+            format_cell(|row| row.survived.into()),
         );
     }
     Ok(text)

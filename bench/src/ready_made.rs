@@ -97,9 +97,9 @@ mod instances {
     };
     use std::hint::black_box;
 
-    struct Compile;
+    struct InstanceCompiler;
 
-    impl PlacedVisitor for Compile {
+    impl PlacedVisitor for InstanceCompiler {
         fn visit<A: Runnable>(&mut self, _: A::Options) {
             if const { is_hosted::<A>() } {
                 black_box(simulate_groups::<A> as fn(_, &_, _) -> _);
@@ -110,7 +110,7 @@ mod instances {
         }
     }
 
-    impl Visitor for Compile {
+    impl Visitor for InstanceCompiler {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             PlacedVisitor::visit::<A>(self, A::Options::default());
         }
@@ -120,9 +120,9 @@ mod instances {
     pub fn compile() {
         // `cargo bench` enables the feature too, and needs none of them: see `build.rs`.
         if const { cfg!(precompiles) } {
-            Shipped::each(&mut Compile);
-            PlacedVisitor::visit::<OverRaft>(&mut Compile, Default::default());
-            PlacedVisitor::visit::<OverShards>(&mut Compile, Default::default());
+            Shipped::each(&mut InstanceCompiler);
+            PlacedVisitor::visit::<OverRaft>(&mut InstanceCompiler, Default::default());
+            PlacedVisitor::visit::<OverShards>(&mut InstanceCompiler, Default::default());
         }
     }
 }

@@ -197,14 +197,17 @@ mod tests {
         // Skewed on purpose; the true median is 1.
         let noise = LogNormal::new(0.0, 0.5).unwrap();
         let mut rng = Pcg64::new(3, 3);
-        let covered = (0..300)
+        let covering_intervals = (0..300)
             .filter(|seed| {
                 let samples: Vec<f64> = (0..15).map(|_| noise.sample(&mut rng)).collect();
                 let (low, high) = estimate(&samples, 0.9, *seed).unwrap().interval.unwrap();
                 low <= 1.0 && 1.0 <= high
             })
             .count();
-        assert!((250..=297).contains(&covered), "{covered} of 300");
+        assert!(
+            (250..=297).contains(&covering_intervals),
+            "{covering_intervals} of 300"
+        );
     }
 
     #[test]

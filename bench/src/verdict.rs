@@ -91,7 +91,11 @@ impl Run {
     /// unless the run has one of an earlier kind.
     pub fn invalidate(&mut self, kind: DefectKind, reason: String) {
         self.verdict.refuse(reason.clone());
-        if self.defect.as_ref().is_none_or(|main| kind <= main.kind) {
+        if self
+            .defect
+            .as_ref()
+            .is_none_or(|main_defect| kind <= main_defect.kind)
+        {
             self.defect = Some(Defect { kind, reason });
         }
     }
@@ -184,12 +188,12 @@ fn check_lost_operations(evidence: &RunEvidence) -> Option<String> {
 
 /// Detects starved clients, whose own delay makes up much of the reported latency.
 fn check_client_starvation(evidence: &RunEvidence) -> Option<String> {
-    let (lateness, response) = evidence.late?;
-    let is_starved = lateness > MIN_STARVED_LATENESS_US
-        && lateness as f64 > MAX_LATENESS_SHARE * response as f64;
+    let (lateness_us, response_us) = evidence.late?;
+    let is_starved = lateness_us > MIN_STARVED_LATENESS_US
+        && lateness_us as f64 > MAX_LATENESS_SHARE * response_us as f64;
     is_starved.then(|| {
         format!(
-            "starved: free clients sent up to {lateness} µs late (p99), over half of the response's {response} µs; \
+            "starved: free clients sent up to {lateness_us} µs late (p99), over half of the response's {response_us} µs; \
              give the clients a core, or lower the rate"
         )
     })
@@ -297,7 +301,7 @@ mod tests {
         };
         let mut recorder = Recorder::new(window);
         for index in 0..10_000 {
-            let (outcome, latency) = match index % 4 {
+            let (outcome, latency_ms) = match index % 4 {
                 0 => (Outcome::Done, 999),
                 _ => (Outcome::Timeout, 1_000),
             };
@@ -305,7 +309,7 @@ mod tests {
             recorder.record(&Sample {
                 intended: ms(index),
                 started: ms(index),
-                ended: ms(index + latency),
+                ended: ms(index + latency_ms),
                 kind: Kind::Write,
                 outcome,
             });
@@ -335,8 +339,8 @@ mod tests {
 
     #[test]
     fn a_run_whose_clients_were_starved_is_invalid() {
-        let evidence = |lateness, response| RunEvidence {
-            late: Some((lateness, response)),
+        let evidence = |lateness_us, response_us| RunEvidence {
+            late: Some((lateness_us, response_us)),
             ..valid_evidence()
         };
         assert!(

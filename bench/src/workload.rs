@@ -12,7 +12,7 @@ use rand_pcg::Pcg64;
 use std::time::Duration;
 
 /// Bytes at the head of every value that make it unique.
-const IDENTITY: usize = 16;
+const UNIQUE_PREFIX_BYTES: usize = 16;
 
 /// The operations of all clients.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -56,7 +56,9 @@ pub enum WorkloadError {
     #[error("read ratio {0} must lie between 0 and 1")]
     ReadRatio(f64),
     /// The payload is too small to make values unique.
-    #[error("payload of {0} bytes is too small: values are unique, which takes {IDENTITY} bytes")]
+    #[error(
+        "payload of {0} bytes is too small: values are unique, which takes {UNIQUE_PREFIX_BYTES} bytes"
+    )]
     Payload(usize),
     /// The rate is not a positive number.
     #[error("rate {0} must be a positive number of operations per second")]
@@ -78,7 +80,7 @@ impl Workload {
         if !(0.0..=1.0).contains(&self.read_ratio) {
             return Err(WorkloadError::ReadRatio(self.read_ratio));
         }
-        if self.payload < IDENTITY {
+        if self.payload < UNIQUE_PREFIX_BYTES {
             return Err(WorkloadError::Payload(self.payload));
         }
         Ok(())
@@ -161,7 +163,7 @@ impl Operations {
     fn write(&mut self, key: Bytes) -> Operation {
         self.sequence += 1;
         self.value_buffer[..8].copy_from_slice(&u64::from(self.client).to_be_bytes());
-        self.value_buffer[8..IDENTITY].copy_from_slice(&self.sequence.to_be_bytes());
+        self.value_buffer[8..UNIQUE_PREFIX_BYTES].copy_from_slice(&self.sequence.to_be_bytes());
         let value = Bytes::copy_from_slice(&self.value_buffer);
         Operation::Put { key, value }
     }
@@ -238,8 +240,8 @@ impl Schedule {
             // The sum of independent Poisson processes is a Poisson process.
             Arrivals::Poisson => {
                 let gaps = Exp::new(worker_rate).map_err(|_| WorkloadError::Rate(rate))?;
-                let first = gaps.sample(&mut rng);
-                (InterArrival::Random(gaps), first)
+                let first_start_secs = gaps.sample(&mut rng);
+                (InterArrival::Random(gaps), first_start_secs)
             }
         };
         Ok(Self {
@@ -296,12 +298,12 @@ mod tests {
 
     #[test]
     fn every_value_is_written_once() {
-        let mut seen = BTreeSet::new();
+        let mut seen_values = BTreeSet::new();
         for op in (0..5).flat_map(operations_of) {
             let Operation::Put { value, .. } = op else {
                 panic!("no reads were asked for")
             };
-            assert!(seen.insert(value));
+            assert!(seen_values.insert(value));
         }
     }
 

@@ -32,7 +32,7 @@ const IDENTITY: Identity = Identity {
     cluster: ClusterId(1),
     node: NodeId(1),
 };
-const BATCH: u64 = 16;
+const BATCH_RECORDS: u64 = 16;
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -70,23 +70,23 @@ fn write(directory: &Path, batches: u64) {
         DurableSender(sender),
     )
     .unwrap();
-    let (mut out, mut next) = (std::io::stdout().lock(), 1);
+    let (mut out, mut next_lsn) = (std::io::stdout().lock(), 1);
     let mut print_lsn = |lsn: Lsn| {
         writeln!(out, "{lsn}").unwrap();
         out.flush().unwrap();
         lsn.0
     };
-    let mut durable = 0;
+    let mut durable_lsn = 0;
     for _ in 0..batches {
-        let mut append = Append::new(GroupId(0), Lsn(next));
-        for _ in 0..BATCH {
+        let mut append = Append::new(GroupId(0), Lsn(next_lsn));
+        for _ in 0..BATCH_RECORDS {
             append.push(|out| out.extend_from_slice(&[7; 64]));
         }
         append.forced = true;
         log.wal.append(append);
-        next += BATCH;
-        while durable + BATCH < next - 1 {
-            durable = print_lsn(durable_lsns.recv().unwrap());
+        next_lsn += BATCH_RECORDS;
+        while durable_lsn + BATCH_RECORDS < next_lsn - 1 {
+            durable_lsn = print_lsn(durable_lsns.recv().unwrap());
         }
     }
     while let Ok(lsn) = durable_lsns.recv() {
@@ -97,11 +97,11 @@ fn write(directory: &Path, batches: u64) {
 /// The state of the log after one kill.
 struct KillResult {
     /// Acknowledged records that are not sealed.
-    unsealed: u64,
+    unsealed_records: u64,
     /// Time since the newest record was acknowledged.
     age: Duration,
     /// Whether opening the log fails after a byte of the newest record is flipped.
-    noticed: bool,
+    is_flip_detected: bool,
 }
 
 /// Next to this executable, because the system's temporary directory may be in memory, where a sync
@@ -113,46 +113,58 @@ fn directory() -> PathBuf {
 
 fn measure(kills: u32) {
     println!("the log is in {}", directory().display());
-    let mut under_load = Vec::new();
-    for number in 0..kills {
-        let after = Duration::from_millis(40 + u64::from(number) * 37 % 200);
-        under_load.push(kill(u64::MAX, after));
+    let mut loaded_results = Vec::new();
+    for kill_index in 0..kills {
+        let kill_delay = Duration::from_millis(40 + u64::from(kill_index) * 37 % 200);
+        loaded_results.push(kill_and_inspect(u64::MAX, kill_delay));
     }
-    print_summary("under load", &mut under_load);
-    let mut idle: Vec<KillResult> = (0..10).map(|_| kill(2, Duration::from_secs(1))).collect();
-    print_summary("a second after the last write", &mut idle);
+    print_summary("under load", &mut loaded_results);
+    let mut idle_results: Vec<KillResult> = (0..10)
+        .map(|_| kill_and_inspect(2, Duration::from_secs(1)))
+        .collect();
+    print_summary("a second after the last write", &mut idle_results);
     assert!(
-        idle.iter().all(|result| result.noticed),
+        idle_results.iter().all(|result| result.is_flip_detected),
         "an idle log is not sealed"
     );
 }
 
-fn print_summary(label: &str, all: &mut [KillResult]) {
-    let missed = all.iter().filter(|result| !result.noticed).count();
+fn print_summary(label: &str, results: &mut [KillResult]) {
+    let undetected_count = results
+        .iter()
+        .filter(|result| !result.is_flip_detected)
+        .count();
     println!(
         "killed {label}: {} times, a flipped byte noticed {}",
-        all.len(),
-        all.len() - missed
+        results.len(),
+        results.len() - undetected_count
     );
-    let unsealed: Vec<&KillResult> = all.iter().filter(|result| result.unsealed > 0).collect();
-    let Some(max_unsealed) = unsealed.iter().map(|result| result.unsealed).max() else {
+    let unsealed_results: Vec<&KillResult> = results
+        .iter()
+        .filter(|result| result.unsealed_records > 0)
+        .collect();
+    let Some(max_unsealed) = unsealed_results
+        .iter()
+        .map(|result| result.unsealed_records)
+        .max()
+    else {
         println!("  no acknowledged record was left unsealed");
         return;
     };
-    let longest = unsealed
+    let longest_age = unsealed_results
         .iter()
         .map(|result| result.age)
         .max()
         .unwrap_or_default();
     println!(
-        "  {} left acknowledged records unsealed: at most {max_unsealed} (a batch has {BATCH}), \
+        "  {} left acknowledged records unsealed: at most {max_unsealed} (a batch has {BATCH_RECORDS}), \
          acknowledged at most {:.1} ms before",
-        unsealed.len(),
-        longest.as_secs_f64() * 1e3
+        unsealed_results.len(),
+        longest_age.as_secs_f64() * 1e3
     );
 }
 
-fn kill(batches: u64, after: Duration) -> KillResult {
+fn kill_and_inspect(batches: u64, kill_delay: Duration) -> KillResult {
     let directory = directory();
     let _ = fs::remove_dir_all(&directory);
     format(&directory, IDENTITY).unwrap();
@@ -163,63 +175,72 @@ fn kill(batches: u64, after: Duration) -> KillResult {
         .spawn()
         .unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let (sender, started) = channel();
+    let (sender, started_rx) = channel();
     let reader = std::thread::spawn(move || {
-        let mut last = (0, Instant::now());
+        let mut last_acknowledgement = (0, Instant::now());
         for line in lines.map_while(Result::ok) {
-            last = (line.parse().unwrap(), Instant::now());
-            if last.0 >= BATCH * batches.min(2) {
+            last_acknowledgement = (line.parse().unwrap(), Instant::now());
+            if last_acknowledgement.0 >= BATCH_RECORDS * batches.min(2) {
                 let _ = sender.send(());
             }
         }
-        last
+        last_acknowledgement
     });
-    started.recv().expect("it writes");
-    sleep(after);
+    started_rx.recv().expect("it writes");
+    sleep(kill_delay);
     child.kill().unwrap();
-    let killed = Instant::now();
+    let killed_at = Instant::now();
     child.wait().unwrap();
-    let (acknowledged, acknowledged_at): (u64, Instant) = reader.join().unwrap();
+    let (acknowledged_lsn, acknowledged_at): (u64, Instant) = reader.join().unwrap();
     let result = inspect_log(
         &directory,
-        acknowledged,
-        killed.saturating_duration_since(acknowledged_at),
+        acknowledged_lsn,
+        killed_at.saturating_duration_since(acknowledged_at),
     );
     fs::remove_dir_all(&directory).unwrap();
     result
 }
 
-fn inspect_log(directory: &Path, acknowledged: u64, age: Duration) -> KillResult {
+fn inspect_log(directory: &Path, acknowledged_lsn: u64, age: Duration) -> KillResult {
     let records = places(directory).unwrap();
-    let acknowledged: Vec<&RecordPlace> = records
+    let acknowledged_records: Vec<&RecordPlace> = records
         .iter()
-        .filter(|record| record.lsn.0 <= acknowledged)
+        .filter(|record| record.lsn.0 <= acknowledged_lsn)
         .collect();
-    let unsealed = acknowledged.iter().filter(|record| !record.sealed).count() as u64;
-    let newest = acknowledged.last().expect("something was acknowledged");
-    let noticed = flipped(directory, newest);
-    if let Some(last_sealed) = acknowledged.iter().rev().find(|record| record.sealed) {
+    let unsealed_records = acknowledged_records
+        .iter()
+        .filter(|record| !record.sealed)
+        .count() as u64;
+    let newest = acknowledged_records
+        .last()
+        .expect("something was acknowledged");
+    let is_flip_detected = detects_flipped_byte(directory, newest);
+    if let Some(last_sealed) = acknowledged_records
+        .iter()
+        .rev()
+        .find(|record| record.sealed)
+    {
         assert!(
-            flipped(directory, last_sealed),
+            detects_flipped_byte(directory, last_sealed),
             "record {} was silently truncated",
             last_sealed.lsn
         );
     }
     KillResult {
-        unsealed,
+        unsealed_records,
         age,
-        noticed,
+        is_flip_detected,
     }
 }
 
 /// Whether opening the log fails when a byte of this record is flipped.
-fn flipped(directory: &Path, record: &RecordPlace) -> bool {
+fn detects_flipped_byte(directory: &Path, record: &RecordPlace) -> bool {
     let file: &PathBuf = &record.file;
-    let good = fs::read(file).unwrap();
-    let mut bad = good.clone();
-    bad[(record.offset + record.bytes / 2) as usize] ^= 1;
-    fs::write(file, bad).unwrap();
-    let noticed = inspect(directory).unwrap().problem.is_some();
-    fs::write(file, good).unwrap();
-    noticed
+    let original_bytes = fs::read(file).unwrap();
+    let mut corrupted_bytes = original_bytes.clone();
+    corrupted_bytes[(record.offset + record.bytes / 2) as usize] ^= 1;
+    fs::write(file, corrupted_bytes).unwrap();
+    let is_flip_detected = inspect(directory).unwrap().problem.is_some();
+    fs::write(file, original_bytes).unwrap();
+    is_flip_detected
 }

@@ -45,8 +45,8 @@ pub fn replay(target: &str, mut check: impl FnMut(&[u8])) {
         Err(_) => {}
     }
     assert!(!inputs.is_empty(), "{} is empty", packed_path.display());
-    for (number, input) in inputs.iter().enumerate() {
-        let _reporter = PanicLineReporter(target, number + 1);
+    for (line_index, input) in inputs.iter().enumerate() {
+        let _reporter = PanicLineReporter(target, line_index + 1);
         check(input);
     }
 }
@@ -59,17 +59,17 @@ fn read_packed_inputs(packed_path: &Path) -> io::Result<Vec<Vec<u8>>> {
         bytes.collect::<Option<Vec<u8>>>()
     };
     let lines = fs::read_to_string(packed_path)?;
-    let inputs = lines.lines().enumerate().map(|(number, line)| {
+    let inputs = lines.lines().enumerate().map(|(line_index, line)| {
         parse(line)
-            .ok_or_else(|| io::Error::other(format!("line {} is not hexadecimal", number + 1)))
+            .ok_or_else(|| io::Error::other(format!("line {} is not hexadecimal", line_index + 1)))
     });
     inputs.collect()
 }
 
 fn unpack(corpus_dir: &Path, inputs: &[Vec<u8>]) -> io::Result<()> {
     fs::create_dir_all(corpus_dir)?;
-    for (number, input) in inputs.iter().enumerate() {
-        fs::write(corpus_dir.join(format!("{:04}", number + 1)), input)?;
+    for (input_index, input) in inputs.iter().enumerate() {
+        fs::write(corpus_dir.join(format!("{:04}", input_index + 1)), input)?;
     }
     Ok(())
 }
@@ -102,8 +102,8 @@ mod tests {
 
     #[test]
     fn inputs_that_failed_are_kept_with_the_others() {
-        let temp = tempfile::tempdir().expect("the temporary directory is writable");
-        let directory = temp.path().join("inputs");
+        let temp_dir = tempfile::tempdir().expect("the temporary directory is writable");
+        let directory = temp_dir.path().join("inputs");
         let packed_path = directory.with_extension("txt");
         let write = |name: &str, input: &[u8]| {
             let file = directory.join(name);

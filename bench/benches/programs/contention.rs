@@ -24,7 +24,7 @@ fn livelock(c: &mut Criterion<settings::VirtualTime>) {
         let mut group = c.benchmark_group(format!("livelock/{}", policy.name));
         group.sampling_mode(SamplingMode::Flat);
         for proposers in [2, 3, 5, 7, 9] {
-            let (mut total_duels, mut undecided) = (0, 0);
+            let (mut total_duels, mut undecided_duels) = (0, 0);
             group.bench_function(format!("p{proposers}"), |b| {
                 b.iter_custom(|duels| {
                     let seeds = total_duels..total_duels + duels;
@@ -32,16 +32,16 @@ fn livelock(c: &mut Criterion<settings::VirtualTime>) {
                     let times = seeds.map(|seed| {
                         let verdict = duel(policy, proposers, CUTOFF_DELAYS, seed)
                             .expect("no invariant breaks");
-                        undecided += u64::from(verdict.decided.is_none());
+                        undecided_duels += u64::from(verdict.decided.is_none());
                         verdict.decided.unwrap_or(DELAY * CUTOFF_DELAYS as u32)
                     });
                     times.sum()
                 });
             });
             if total_duels > 0 {
-                let undecided_percent = 100.0 * undecided as f64 / total_duels as f64;
+                let undecided_percent = 100.0 * undecided_duels as f64 / total_duels as f64;
                 println!(
-                    "livelock/{}/p{proposers}: undecided {undecided} of {total_duels} duels ({undecided_percent:.1} %)",
+                    "livelock/{}/p{proposers}: undecided {undecided_duels} of {total_duels} duels ({undecided_percent:.1} %)",
                     policy.name
                 );
             }
@@ -127,11 +127,12 @@ const ELECTION_TIMEOUT_RANGES_MS: [(u64, u64); 10] = [
 fn split_vote(c: &mut Criterion<settings::VirtualTime>) {
     let mut group = c.benchmark_group("split_vote");
     group.sampling_mode(SamplingMode::Flat);
-    for (min_timeout, max_timeout) in ELECTION_TIMEOUT_RANGES_MS {
+    for (min_timeout_ms, max_timeout_ms) in ELECTION_TIMEOUT_RANGES_MS {
         let ms = Duration::from_millis;
-        let election = Election::published(RangeInclusive::new(ms(min_timeout), ms(max_timeout)));
+        let election =
+            Election::published(RangeInclusive::new(ms(min_timeout_ms), ms(max_timeout_ms)));
         let (mut total_elections, mut unfinished_elections) = (0, 0);
-        group.bench_function(format!("{min_timeout}-{max_timeout}"), |b| {
+        group.bench_function(format!("{min_timeout_ms}-{max_timeout_ms}"), |b| {
             b.iter_custom(|elections| {
                 let seeds = total_elections..total_elections + elections;
                 total_elections += elections;
@@ -145,7 +146,7 @@ fn split_vote(c: &mut Criterion<settings::VirtualTime>) {
         });
         if unfinished_elections > 0 {
             println!(
-                "split_vote/{min_timeout}-{max_timeout}: no leader after {:?} in {unfinished_elections} of {total_elections} elections",
+                "split_vote/{min_timeout_ms}-{max_timeout_ms}: no leader after {:?} in {unfinished_elections} of {total_elections} elections",
                 election.cutoff
             );
         }

@@ -74,8 +74,8 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Appends `batch_records` records and waits until at most `backlog` records are not durable.
-    fn append_and_wait(&mut self, batch_records: u64, backlog: u64) {
+    /// Appends `batch_records` records and waits until at most `backlog_records` records are not durable.
+    fn append_and_wait(&mut self, batch_records: u64, backlog_records: u64) {
         let mut append = Append::in_buffer(GroupId(0), Lsn(self.next_lsn), self.disk.buffer());
         for _ in 0..batch_records {
             append.push(|out| out.extend_from_slice(&PAYLOAD));
@@ -83,7 +83,7 @@ impl<D: Disk> Log<D> {
         append.forced = true;
         self.disk.append(append);
         self.next_lsn += batch_records;
-        while self.durable_lsn + backlog < self.next_lsn - 1 {
+        while self.durable_lsn + backlog_records < self.next_lsn - 1 {
             self.durable_lsn = self.durable_lsns.recv().unwrap().0;
         }
         // Release old records, as a node does after a snapshot, to bound disk usage.
@@ -126,16 +126,16 @@ fn appends(c: &mut Criterion) {
         });
         drop(file);
         std::fs::remove_file(path).unwrap();
-        for (name, backlog) in [("wal", 0), ("group", batch_records)] {
+        for (name, backlog_records) in [("wal", 0), ("group", batch_records)] {
             let path = temporary_path(name);
             format(&path, IDENTITY).unwrap();
             let (sender, durable_lsns) = channel();
             let opened =
                 Wal::open(&path, IDENTITY, Options::default(), DurableSender(sender)).unwrap();
             let mut log = Log::new(opened.wal, durable_lsns);
-            log.append_and_wait(batch_records, backlog);
+            log.append_and_wait(batch_records, backlog_records);
             group.bench_function(format!("{name}/batch{batch_records}"), |b| {
-                b.iter(|| log.append_and_wait(batch_records, backlog));
+                b.iter(|| log.append_and_wait(batch_records, backlog_records));
             });
             drop(log);
             remove_dir_all(path).unwrap();

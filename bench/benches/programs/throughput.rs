@@ -8,11 +8,11 @@ use bench::{
 use consensus_core::{Contract, runtime::Runnable};
 use criterion::{Criterion, SamplingMode, Throughput, criterion_group};
 
-const NODES: [u16; 3] = [3, 5, 7];
+const NODE_COUNTS: [u16; 3] = [3, 5, 7];
 const WINDOWS: [usize; 4] = [1, 16, 256, 4096];
-const CLIENTS: [u32; 4] = [1, 64, 1024, 4096];
-const READERS: [u32; 3] = [1, 64, 1024];
-const CONTENDERS: [u32; 3] = [1, 3, 9];
+const CLIENT_COUNTS: [u32; 4] = [1, 64, 1024, 4096];
+const READER_COUNTS: [u32; 3] = [1, 64, 1024];
+const CONTENDER_COUNTS: [u32; 3] = [1, 3, 9];
 
 /// `in_memory/<algorithm>/n<N>_w<W>`: W commands proposed, until every node has decided them.
 fn in_memory(c: &mut Criterion) {
@@ -20,7 +20,7 @@ fn in_memory(c: &mut Criterion) {
     impl Visitor for BenchmarkVisitor<'_> {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             let mut group = self.0.benchmark_group(format!("in_memory/{}", A::NAME));
-            for (nodes, window) in NODES.iter().flat_map(|n| WINDOWS.map(|w| (*n, w))) {
+            for (nodes, window) in NODE_COUNTS.iter().flat_map(|n| WINDOWS.map(|w| (*n, w))) {
                 group.throughput(Throughput::Elements(window as u64));
                 group.bench_function(format!("n{nodes}_w{window}"), |b| {
                     let mut cluster = InMemory::<A, L>::new(nodes, &A::Options::default())
@@ -47,7 +47,7 @@ fn in_process(c: &mut Criterion) {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             let mut group = self.0.benchmark_group(format!("in_process/{}", A::NAME));
             group.sampling_mode(SamplingMode::Flat);
-            for clients in CLIENTS {
+            for clients in CLIENT_COUNTS {
                 group.throughput(Throughput::Elements(clients.into()));
                 group.bench_function(format!("n3_c{clients}"), |b| {
                     let mut cluster = InProcess::<A>::new(3, clients, &A::Options::default())
@@ -67,7 +67,7 @@ fn reads(c: &mut Criterion) {
     fn bench<A: Runnable>(c: &mut Criterion, name: &str, options: &A::Options) {
         let mut group = c.benchmark_group(format!("reads/{name}"));
         group.sampling_mode(SamplingMode::Flat);
-        for clients in READERS {
+        for clients in READER_COUNTS {
             group.throughput(Throughput::Elements(clients.into()));
             group.bench_function(format!("n3_c{clients}"), |b| {
                 let mut cluster = InProcess::<A>::new(3, clients, options)
@@ -103,7 +103,7 @@ fn hot_key(c: &mut Criterion) {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             let mut group = self.0.benchmark_group(format!("hot_key/{}", A::NAME));
             group.sampling_mode(SamplingMode::Flat);
-            for clients in CONTENDERS {
+            for clients in CONTENDER_COUNTS {
                 group.throughput(Throughput::Elements(clients.into()));
                 group.bench_function(format!("n3_c{clients}"), |b| {
                     let mut cluster = InProcess::<A>::new(3, clients, &A::Options::default())

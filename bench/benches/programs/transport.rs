@@ -176,20 +176,20 @@ impl EndpointPair {
 
 /// Two plain UDP sockets, the second of which echoes.
 async fn connect_udp_echo(remote_runtime: &Runtime) -> UdpSocket {
-    let local: SocketAddr = ([127, 0, 0, 1], 0).into();
-    let echo = {
+    let local_address: SocketAddr = ([127, 0, 0, 1], 0).into();
+    let echo_socket = {
         let _runtime_guard = remote_runtime.enter();
-        let socket = std::net::UdpSocket::bind(local).expect("a free port");
+        let socket = std::net::UdpSocket::bind(local_address).expect("a free port");
         socket.set_nonblocking(true).expect("a socket");
         UdpSocket::from_std(socket).expect("a socket")
     };
-    let socket = UdpSocket::bind(local).await.expect("a free port");
-    let echo_address = echo.local_addr().expect("bound");
+    let socket = UdpSocket::bind(local_address).await.expect("a free port");
+    let echo_address = echo_socket.local_addr().expect("bound");
     socket.connect(echo_address).await.expect("loopback");
     remote_runtime.spawn(async move {
         let mut packet = [0; 2 * ECHO_BYTES];
-        while let Ok((length, from)) = echo.recv_from(&mut packet).await {
-            let _ = echo.send_to(&packet[..length], from).await;
+        while let Ok((length, from)) = echo_socket.recv_from(&mut packet).await {
+            let _ = echo_socket.send_to(&packet[..length], from).await;
         }
     });
     socket

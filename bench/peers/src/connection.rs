@@ -33,13 +33,13 @@ impl Connection {
     }
 
     /// Creates the keys where a write cannot, so that every measured write is one request.
-    pub(crate) async fn create_keys(&self, keys: u64) {
+    pub(crate) async fn create_keys(&self, key_count: u64) {
         match self {
             #[cfg(feature = "protoc")]
             Self::Etcd(_) => {}
             Self::ZooKeeper(client) => {
                 let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
-                let paths: Vec<_> = (0..keys).map(|key| znode(&kv::key(key))).collect();
+                let paths: Vec<_> = (0..key_count).map(|key| znode(&kv::key(key))).collect();
                 for paths in paths.chunks(CREATE_BATCH) {
                     let requests = paths.iter().map(|path| client.create(path, &[], &options));
                     for result in join_all(requests).await {
@@ -69,6 +69,6 @@ impl Connection {
 }
 
 fn znode(key: &[u8]) -> String {
-    let number = u64::from_be_bytes(key.try_into().expect("a key has eight bytes"));
-    format!("/{number}")
+    let key_number = u64::from_be_bytes(key.try_into().expect("a key has eight bytes"));
+    format!("/{key_number}")
 }

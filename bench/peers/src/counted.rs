@@ -82,10 +82,10 @@ impl<A: LogProtocol> CounterCluster<A> {
 
 impl<A: LogProtocol> Clients for CounterCluster<A> {
     fn run(&mut self, operations: u64) -> Duration {
-        let before = self.max_count();
+        let count_before = self.max_count();
         let elapsed = self.cluster.run(operations);
         assert_eq!(
-            self.max_count() - before,
+            self.max_count() - count_before,
             operations * self.clients,
             "each command counts once"
         );
@@ -101,9 +101,9 @@ mod tests {
     fn every_command_is_counted() {
         for threads in [Threads::One, Threads::Two] {
             let mut cluster = CounterCluster::<raft::Raft>::start(threads, 3);
-            let before = cluster.max_count();
+            let count_before = cluster.max_count();
             cluster.run(5);
-            assert_eq!(cluster.max_count(), before + 15, "{threads:?}");
+            assert_eq!(cluster.max_count(), count_before + 15, "{threads:?}");
         }
     }
 }

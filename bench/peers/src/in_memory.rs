@@ -11,7 +11,7 @@ const WINDOWS: [usize; 4] = [1, 16, 256, 4096];
 /// Turns of each system with each window; the median counts.
 const TURNS: usize = 7;
 /// Minimum CPU time of a turn.
-const TURN: Duration = Duration::from_millis(150);
+const TURN_CPU_TIME: Duration = Duration::from_millis(150);
 
 /// CPU time that this thread has used: other processes on the machine do not count.
 fn cpu_time() -> Duration {
@@ -29,11 +29,11 @@ pub(crate) trait Cluster {
 }
 
 /// Starts a cluster that will decide this many commands per batch.
-type Start = fn(usize) -> Box<dyn Cluster>;
+type StartCluster = fn(usize) -> Box<dyn Cluster>;
 
 /// The others with the batching that they offer, and without. Ours always take a window as one proposal. They are last,
 /// and compared with the best of the others.
-const CONTENDERS: &[(&str, bool, Start)] = &[
+const CONTENDERS: &[(&str, bool, StartCluster)] = &[
     #[cfg(feature = "protoc")]
     ("raft-rs 0.7.0", false, |_| raft_rs_peer::start(false)),
     #[cfg(feature = "protoc")]
@@ -47,26 +47,26 @@ const CONTENDERS: &[(&str, bool, Start)] = &[
 ];
 
 /// Nanoseconds per command, in one turn of a fresh cluster.
-fn turn(start: Start, window: usize) -> f64 {
+fn measure_turn(start: StartCluster, window: usize) -> f64 {
     let mut cluster = start(window);
     // The first access to memory is expensive, so it is not measured.
     cluster.decide(window);
-    let (started_at, mut commands) = (cpu_time(), 0);
-    while cpu_time() - started_at < TURN {
+    let (started_at, mut command_count) = (cpu_time(), 0);
+    while cpu_time() - started_at < TURN_CPU_TIME {
         for _ in 0..(256 / window).max(1) {
             cluster.decide(window);
-            commands += window;
+            command_count += window;
         }
     }
-    (cpu_time() - started_at).as_nanos() as f64 / commands as f64
+    (cpu_time() - started_at).as_nanos() as f64 / command_count as f64
 }
 
 /// The median turn of each system. The systems take turns.
-fn medians(window: usize) -> Vec<f64> {
+fn median_nanos_per_command(window: usize) -> Vec<f64> {
     let mut times = vec![Vec::new(); CONTENDERS.len()];
     for _ in 0..TURNS {
         for (contender, times) in CONTENDERS.iter().zip(&mut times) {
-            times.push(turn(contender.2, window));
+            times.push(measure_turn(contender.2, window));
         }
     }
     for times in &mut times {
@@ -81,17 +81,17 @@ pub(crate) fn show() {
         "CPU per command, in memory",
         WINDOWS.map(|window| format!("window {window}")),
     );
-    let columns: Vec<Vec<f64>> = WINDOWS.into_iter().map(medians).collect();
-    for (row, (name, ours, _)) in CONTENDERS.iter().enumerate() {
+    let columns: Vec<Vec<f64>> = WINDOWS.into_iter().map(median_nanos_per_command).collect();
+    for (row, (name, is_ours, _)) in CONTENDERS.iter().enumerate() {
         let cells = columns.iter().map(|column| {
             let time = column[row];
-            if !ours {
+            if !is_ours {
                 return format!("{time:.0} ns");
             }
             let others = column
                 .iter()
                 .zip(CONTENDERS)
-                .filter(|(_, (_, ours, _))| !ours);
+                .filter(|(_, (_, is_ours, _))| !is_ours);
             let best = best(others.map(|(time, _)| *time), f64::min);
             format!("{time:.0} ns ({:.2}×)", time / best)
         });

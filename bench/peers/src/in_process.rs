@@ -11,13 +11,13 @@ use bench::harness::in_process::{InProcess, Threads};
 use consensus_core::runtime::Runnable;
 use std::time::Duration;
 
-const CLIENTS: [usize; 4] = [1, 64, 1024, 4096];
+const CLIENT_COUNTS: [usize; 4] = [1, 64, 1024, 4096];
 /// Turns of each system with each number of clients; the median counts.
 const TURNS: usize = 5;
 /// Approximate length of a turn.
-const TURN: Duration = Duration::from_millis(700);
+const TURN_DURATION: Duration = Duration::from_millis(700);
 /// Long enough to estimate how many operations fill a turn.
-const TRIAL: Duration = Duration::from_millis(60);
+const TRIAL_DURATION: Duration = Duration::from_millis(60);
 
 /// Three nodes and their clients.
 pub(crate) trait Clients {
@@ -32,7 +32,7 @@ impl<A: Runnable> Clients for InProcess<A> {
     }
 }
 
-type Start = fn(usize) -> Box<dyn Clients>;
+type StartCluster = fn(usize) -> Box<dyn Clients>;
 
 fn on_one_thread<A: LogProtocol>(clients: usize) -> Box<dyn Clients> {
     Box::new(CounterCluster::<A>::start(Threads::One, clients))
@@ -54,7 +54,7 @@ fn open_raft(layout: Layout, clients: usize) -> Box<dyn Clients> {
 }
 
 /// Ours is last. It is compared with the best of the others.
-const CONTENDERS: [(&str, bool, Start); 10] = [
+const CONTENDERS: [(&str, bool, StartCluster); 10] = [
     (
         "openraft 0.10.0-alpha.37, one runtime of two workers",
         false,
@@ -102,23 +102,23 @@ const CONTENDERS: [(&str, bool, Start); 10] = [
 ];
 
 /// Operations per second of a fresh cluster, in one turn.
-fn turn(start: Start, clients: usize) -> f64 {
+fn measure_turn(start: StartCluster, clients: usize) -> f64 {
     let mut cluster = start(clients);
     let (mut batch_size, mut elapsed) = (1, cluster.run(1));
-    while elapsed < TRIAL {
+    while elapsed < TRIAL_DURATION {
         batch_size *= 2;
         elapsed = cluster.run(batch_size);
     }
     let batch_size =
-        (batch_size as f64 * TURN.as_secs_f64() / elapsed.as_secs_f64()).max(1.0) as u64;
+        (batch_size as f64 * TURN_DURATION.as_secs_f64() / elapsed.as_secs_f64()).max(1.0) as u64;
     (batch_size * clients as u64) as f64 / cluster.run(batch_size).as_secs_f64()
 }
 
-fn medians(clients: usize) -> Vec<f64> {
+fn median_rates(clients: usize) -> Vec<f64> {
     let mut rates = vec![Vec::new(); CONTENDERS.len()];
     for _ in 0..TURNS {
         for (contender, rates) in CONTENDERS.iter().zip(&mut rates) {
-            rates.push(turn(contender.2, clients));
+            rates.push(measure_turn(contender.2, clients));
         }
     }
     for rates in &mut rates {
@@ -129,22 +129,22 @@ fn medians(clients: usize) -> Vec<f64> {
 
 /// Prints the table.
 pub(crate) fn show() {
-    let heads = CLIENTS.map(|clients| match clients {
+    let column_headings = CLIENT_COUNTS.map(|clients| match clients {
         1 => "1 client".to_owned(),
         _ => format!("{clients} clients"),
     });
-    let mut table = table("operations per second, in process", heads);
-    let columns: Vec<Vec<f64>> = CLIENTS.into_iter().map(medians).collect();
-    for (row, (name, ours, _)) in CONTENDERS.iter().enumerate() {
+    let mut table = table("operations per second, in process", column_headings);
+    let columns: Vec<Vec<f64>> = CLIENT_COUNTS.into_iter().map(median_rates).collect();
+    for (row, (name, is_ours, _)) in CONTENDERS.iter().enumerate() {
         let cells = columns.iter().map(|column| {
             let rate = column[row];
-            if !ours {
+            if !is_ours {
                 return format!("{rate:.0}");
             }
             let others = column
                 .iter()
                 .zip(CONTENDERS)
-                .filter(|(_, (_, ours, _))| !ours);
+                .filter(|(_, (_, is_ours, _))| !is_ours);
             let best = best(others.map(|(rate, _)| *rate), f64::max);
             format!("{rate:.0} ({:.2}×)", rate / best)
         });

@@ -18,7 +18,7 @@ struct ThreeNodes {
     leader: usize,
     in_flight: Vec<Message<Command>>,
     /// How much of each node's log has been read.
-    read: [usize; 3],
+    entries_read: [usize; 3],
 }
 
 impl ThreeNodes {
@@ -31,8 +31,8 @@ impl ThreeNodes {
                 return;
             }
             for message in self.in_flight.drain(..) {
-                let to = message.get_receiver() as usize - 1;
-                self.nodes[to].handle_incoming(message);
+                let receiver_index = message.get_receiver() as usize - 1;
+                self.nodes[receiver_index].handle_incoming(message);
             }
         }
     }
@@ -48,18 +48,18 @@ impl Cluster for ThreeNodes {
             appended.expect("a leader takes commands");
         }
         self.settle();
-        for (node, read) in self.nodes.iter().zip(&mut self.read) {
+        for (node, entries_read) in self.nodes.iter().zip(&mut self.entries_read) {
             let decided = node
-                .read_decided_suffix(*read)
+                .read_decided_suffix(*entries_read)
                 .map_or(0, |suffix| suffix.len());
             assert_eq!(decided, window, "every node has decided every command");
-            *read += decided;
+            *entries_read += decided;
         }
     }
 }
 
-/// The leader sends commands on once it has `batch` of them.
-pub(crate) fn start(batch: usize) -> Box<dyn Cluster> {
+/// The leader sends commands on once it has `batch_size` of them.
+pub(crate) fn start(batch_size: usize) -> Box<dyn Cluster> {
     let node = |pid| {
         let config = OmniPaxosConfig {
             cluster_config: ClusterConfig {
@@ -69,29 +69,29 @@ pub(crate) fn start(batch: usize) -> Box<dyn Cluster> {
             },
             server_config: ServerConfig {
                 pid,
-                batch_size: batch,
+                batch_size,
                 ..ServerConfig::default()
             },
         };
         config.build(MemoryStorage::default()).expect("it is valid")
     };
-    let mut three = ThreeNodes {
+    let mut cluster = ThreeNodes {
         nodes: (1..=3).map(node).collect(),
         leader: 0,
         in_flight: Vec::new(),
-        read: [0; 3],
+        entries_read: [0; 3],
     };
-    while three
+    while cluster
         .nodes
         .iter()
         .any(|node| node.get_current_leader().is_none())
     {
-        three.nodes.iter_mut().for_each(OmniPaxos::tick);
-        three.settle();
+        cluster.nodes.iter_mut().for_each(OmniPaxos::tick);
+        cluster.settle();
     }
     // A second time, so that the leader has finished its prepare phase.
-    three.settle();
-    let leader = three.nodes[0].get_current_leader().expect("just elected");
-    three.leader = leader.0 as usize - 1;
-    Box::new(three)
+    cluster.settle();
+    let leader = cluster.nodes[0].get_current_leader().expect("just elected");
+    cluster.leader = leader.0 as usize - 1;
+    Box::new(cluster)
 }

@@ -250,17 +250,17 @@ impl RaftSnapshotBuilder<Types> for NoSnapshots {
 
 /// The handles of all nodes, once all have started.
 #[derive(Clone, Default)]
-struct Directory(Arc<OnceLock<Vec<Node>>>);
+struct NodeDirectory(Arc<OnceLock<Vec<Node>>>);
 
 /// The connection to one node.
 struct PeerConnection {
-    directory: Directory,
+    directory: NodeDirectory,
     to: u64,
 }
 
 type Replies<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
 
-fn lost(error: impl std::error::Error + 'static) -> RPCError<Types> {
+fn unreachable_error(error: impl std::error::Error + 'static) -> RPCError<Types> {
     Unreachable::new(&error).into()
 }
 
@@ -273,7 +273,7 @@ impl PeerConnection {
     }
 }
 
-impl RaftNetworkFactory<Types> for Directory {
+impl RaftNetworkFactory<Types> for NodeDirectory {
     type Network = PeerConnection;
 
     async fn new_client(&mut self, to: u64, (): &()) -> PeerConnection {
@@ -292,7 +292,10 @@ impl RaftNetworkV2<Types> for PeerConnection {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        self.node()?.append_entries(request).await.map_err(lost)
+        self.node()?
+            .append_entries(request)
+            .await
+            .map_err(unreachable_error)
     }
 
     fn stream_append<'s, S>(
@@ -305,7 +308,8 @@ impl RaftNetworkV2<Types> for PeerConnection {
     {
         Box::pin(async move {
             let replies = self.node()?.stream_append(requests);
-            let replies: Replies<'s> = Box::pin(replies.map(|reply| reply.map_err(lost)));
+            let replies: Replies<'s> =
+                Box::pin(replies.map(|reply| reply.map_err(unreachable_error)));
             Ok(replies)
         })
     }
@@ -315,7 +319,7 @@ impl RaftNetworkV2<Types> for PeerConnection {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.node()?.vote(request).await.map_err(lost)
+        self.node()?.vote(request).await.map_err(unreachable_error)
     }
 
     async fn full_snapshot(
@@ -333,18 +337,18 @@ impl RaftNetworkV2<Types> for PeerConnection {
 pub(crate) struct OpenRaft {
     nodes: Vec<Node>,
     clients: usize,
-    written: u64,
+    commands_written: u64,
     /// Of the clients, and of nodes that have no other.
-    callers: Runtime,
-    _servers: Option<Runtime>,
+    client_runtime: Runtime,
+    _node_runtime: Option<Runtime>,
 }
 
-fn one_thread() -> Runtime {
+fn current_thread_runtime() -> Runtime {
     let runtime = Builder::new_current_thread().enable_time().build();
     runtime.expect("this thread is there")
 }
 
-fn workers(count: usize) -> Runtime {
+fn multi_thread_runtime(count: usize) -> Runtime {
     let runtime = Builder::new_multi_thread()
         .worker_threads(count)
         .enable_time()
@@ -355,36 +359,36 @@ fn workers(count: usize) -> Runtime {
 impl OpenRaft {
     /// Starts them, and waits until the first leads.
     pub(crate) fn start(layout: Layout, clients: usize) -> Self {
-        let (callers, servers) = match layout {
-            Layout::Shared => (workers(2), None),
-            Layout::Single => (one_thread(), None),
-            Layout::Split => (workers(1), Some(workers(1))),
-            Layout::LeaderWithClients => (one_thread(), Some(workers(1))),
+        let (client_runtime, node_runtime) = match layout {
+            Layout::Shared => (multi_thread_runtime(2), None),
+            Layout::Single => (current_thread_runtime(), None),
+            Layout::Split => (multi_thread_runtime(1), Some(multi_thread_runtime(1))),
+            Layout::LeaderWithClients => (current_thread_runtime(), Some(multi_thread_runtime(1))),
         };
-        let directory = Directory::default();
+        let directory = NodeDirectory::default();
         let node = |id| {
             let with_clients = id == 0 && matches!(layout, Layout::LeaderWithClients);
-            let runtime = servers
+            let runtime = node_runtime
                 .as_ref()
                 .filter(|_| !with_clients)
-                .unwrap_or(&callers);
+                .unwrap_or(&client_runtime);
             // A node's tasks stay on the runtime on which it was started.
             runtime.block_on(node(id, directory.clone()))
         };
         let nodes: Vec<Node> = (0..3).map(node).collect();
         assert!(directory.0.set(nodes.clone()).is_ok(), "it was empty");
-        callers.block_on(elect(&nodes));
+        client_runtime.block_on(elect(&nodes));
         Self {
             nodes,
             clients,
-            written: 0,
-            callers,
-            _servers: servers,
+            commands_written: 0,
+            client_runtime,
+            _node_runtime: node_runtime,
         }
     }
 }
 
-async fn node(id: u64, directory: Directory) -> Node {
+async fn node(id: u64, directory: NodeDirectory) -> Node {
     let config = Config {
         heartbeat_interval: 1_000,
         election_timeout_min: 5_000,
@@ -400,8 +404,8 @@ async fn node(id: u64, directory: Directory) -> Node {
 
 /// Has the first node lead.
 async fn elect(nodes: &[Node]) {
-    let first = nodes[0].initialize(BTreeSet::from([0, 1, 2]));
-    first.await.expect("it is new");
+    let initialization = nodes[0].initialize(BTreeSet::from([0, 1, 2]));
+    initialization.await.expect("it is new");
     for node in nodes {
         let node = node.wait(TIMEOUT);
         let elected = node.applied_index_at_least(Some(1), "the leader's first entry");
@@ -413,7 +417,7 @@ impl Clients for OpenRaft {
     fn run(&mut self, operations: u64) -> Duration {
         let leader = self.nodes[0].clone();
         let clients = self.clients;
-        let elapsed = self.callers.block_on(async move {
+        let elapsed = self.client_runtime.block_on(async move {
             let start = Instant::now();
             let mut tasks = JoinSet::new();
             for _ in 0..clients {
@@ -428,7 +432,7 @@ impl Clients for OpenRaft {
             tasks.join_all().await;
             start.elapsed()
         });
-        self.written += operations * clients as u64;
+        self.commands_written += operations * clients as u64;
         elapsed
     }
 }
@@ -436,15 +440,15 @@ impl Clients for OpenRaft {
 impl Drop for OpenRaft {
     /// Every node must have counted every command.
     fn drop(&mut self) {
-        let written = self.written;
-        self.callers.block_on(async {
+        let commands_written = self.commands_written;
+        self.client_runtime.block_on(async {
             for node in &self.nodes {
-                let waiting = node.wait(TIMEOUT);
-                let all = waiting.applied_index_at_least(Some(1 + written), "all");
-                all.await.expect("they arrive");
+                let waiter = node.wait(TIMEOUT);
+                let all_applied = waiter.applied_index_at_least(Some(1 + commands_written), "all");
+                all_applied.await.expect("they arrive");
                 let applied_commands =
                     node.with_state_machine(|counter| Box::pin(async { counter.commands }));
-                assert_eq!(applied_commands.await.expect("it runs"), written);
+                assert_eq!(applied_commands.await.expect("it runs"), commands_written);
             }
             for node in &self.nodes {
                 node.shutdown().await.expect("it ends");

@@ -13,12 +13,12 @@ use slog::{Discard, Logger, o};
 struct ThreeNodes {
     nodes: Vec<RawNode<MemStorage>>,
     in_flight: Vec<Message>,
-    decided: [u64; 3],
+    decided_counts: [u64; 3],
     /// Whether a window is one proposal.
     batched: bool,
 }
 
-fn commands(entries: &[Entry]) -> u64 {
+fn count_commands(entries: &[Entry]) -> u64 {
     entries
         .iter()
         .filter(|entry| !entry.data.is_empty())
@@ -27,14 +27,14 @@ fn commands(entries: &[Entry]) -> u64 {
 
 impl ThreeNodes {
     /// `RawNode::propose` sends the same message, with a single entry.
-    fn propose(&mut self, commands: usize) {
+    fn propose(&mut self, command_count: usize) {
         let entry = || Entry {
             data: Bytes::from_static(&[7; PAYLOAD]),
             ..Entry::default()
         };
         let mut message = Message {
             from: self.nodes[0].raft.id,
-            entries: (0..commands).map(|_| entry()).collect(),
+            entries: (0..command_count).map(|_| entry()).collect(),
             ..Message::default()
         };
         message.set_msg_type(MessageType::MsgPropose);
@@ -50,7 +50,7 @@ impl ThreeNodes {
         }
         let mut ready = node.ready();
         self.in_flight.extend(ready.take_messages());
-        self.decided[node_index] += commands(&ready.take_committed_entries());
+        self.decided_counts[node_index] += count_commands(&ready.take_committed_entries());
         if !ready.entries().is_empty() {
             let stored = node.store().wl().append(ready.entries());
             stored.expect("memory takes everything");
@@ -59,12 +59,12 @@ impl ThreeNodes {
             node.store().wl().set_hardstate(state.clone());
         }
         self.in_flight.extend(ready.take_persisted_messages());
-        let mut light = node.advance(ready);
-        if let Some(commit) = light.commit_index() {
+        let mut light_ready = node.advance(ready);
+        if let Some(commit) = light_ready.commit_index() {
             node.store().wl().mut_hard_state().set_commit(commit);
         }
-        self.in_flight.extend(light.take_messages());
-        self.decided[node_index] += commands(&light.take_committed_entries());
+        self.in_flight.extend(light_ready.take_messages());
+        self.decided_counts[node_index] += count_commands(&light_ready.take_committed_entries());
         node.advance_apply();
         true
     }
@@ -85,16 +85,16 @@ impl ThreeNodes {
 
 impl Cluster for ThreeNodes {
     fn decide(&mut self, window: usize) {
-        let before = self.decided;
+        let count_before = self.decided_counts;
         if self.batched {
             self.propose(window);
         } else {
             (0..window).for_each(|_| self.propose(1));
         }
         self.settle();
-        for (now, before) in self.decided.iter().zip(before) {
+        for (count_now, count_before) in self.decided_counts.iter().zip(count_before) {
             assert_eq!(
-                now - before,
+                count_now - count_before,
                 window as u64,
                 "every node has decided every command"
             );
@@ -118,14 +118,14 @@ pub(crate) fn start(batched: bool) -> Box<dyn Cluster> {
         let storage = MemStorage::new_with_conf_state((vec![1, 2, 3], Vec::new()));
         RawNode::new(&config, storage, &logger).expect("it is valid")
     };
-    let mut three = ThreeNodes {
+    let mut cluster = ThreeNodes {
         nodes: (1..=3).map(node).collect(),
         in_flight: Vec::new(),
-        decided: [0; 3],
+        decided_counts: [0; 3],
         batched,
     };
-    three.nodes[0].campaign().expect("nobody leads");
-    three.settle();
-    assert_eq!(three.nodes[0].raft.state, StateRole::Leader);
-    Box::new(three)
+    cluster.nodes[0].campaign().expect("nobody leads");
+    cluster.settle();
+    assert_eq!(cluster.nodes[0].raft.state, StateRole::Leader);
+    Box::new(cluster)
 }

@@ -47,8 +47,8 @@ pub(crate) fn show(load: &Load) {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build();
-    let (measured, cpu) = runtime.expect("threads").block_on(measure(load, &workload));
-    let run = run(load, &workload, measured, cpu);
+    let (measured, cpu_used) = runtime.expect("threads").block_on(measure(load, &workload));
+    let run = run(load, &workload, measured, cpu_used);
     println!(
         "{}",
         serde_json::to_string(&run).expect("names are strings")
@@ -56,7 +56,7 @@ pub(crate) fn show(load: &Load) {
 }
 
 /// The run as a report has it.
-fn run(load: &Load, workload: &Workload, measured: Measured, cpu: Duration) -> model::Run {
+fn run(load: &Load, workload: &Workload, measured: Measured, cpu_used: Duration) -> model::Run {
     let rate = (load.rate > 0.0).then_some(load.rate);
     let nodes = load.members.len() as u32;
     // As for our nodes, count the operations that ended while CPU time was measured.
@@ -88,8 +88,8 @@ fn run(load: &Load, workload: &Workload, measured: Measured, cpu: Duration) -> m
     // Members report none of the other costs.
     run.per_operation = model::PerOperation::UNKNOWN;
     // Zero means that no member was named, or that the kernel does not report it.
-    if !cpu.is_zero() {
-        run.per_operation.cpu_us = cpu.as_secs_f64() * 1e6 / completed;
+    if !cpu_used.is_zero() {
+        run.per_operation.cpu_us = cpu_used.as_secs_f64() * 1e6 / completed;
     }
     run.rss_bytes_max = resident_bytes_max(&load.members).unwrap_or(0);
     run
@@ -97,12 +97,12 @@ fn run(load: &Load, workload: &Workload, measured: Measured, cpu: Duration) -> m
 
 /// The members' CPU time so far, in user and system mode. Zero, which the report shows as unknown,
 /// on a system without `/proc`.
-fn cpu_time(members: &[u32]) -> Duration {
+fn cpu_time(member_pids: &[u32]) -> Duration {
     if !cfg!(target_os = "linux") {
         return Duration::ZERO;
     }
-    let ticks = |process: &u32| {
-        let stat = fs::read_to_string(format!("/proc/{process}/stat")).expect("a member runs");
+    let ticks = |pid: &u32| {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("a member runs");
         // The second field is the program's name in brackets, which may hold anything.
         let (_, fields) = stat.rsplit_once(')').expect("a process has a name");
         let times = fields.split_whitespace().skip(11).take(2);
@@ -110,14 +110,14 @@ fn cpu_time(members: &[u32]) -> Duration {
             .map(|ticks| ticks.parse::<u64>().expect("clock ticks"))
             .sum::<u64>()
     };
-    let ticks: u64 = members.iter().map(ticks).sum();
+    let ticks: u64 = member_pids.iter().map(ticks).sum();
     Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
 /// The peak resident memory of the member that took most, as of our nodes. It includes the pages of its database, which etcd maps.
-fn resident_bytes_max(members: &[u32]) -> Option<u64> {
-    members.iter().try_fold(0, |highest: u64, process| {
-        let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
+fn resident_bytes_max(member_pids: &[u32]) -> Option<u64> {
+    member_pids.iter().try_fold(0, |highest: u64, pid| {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
         let peak = status
             .lines()
             .find_map(|line| line.strip_prefix("VmHWM:"))?;
@@ -145,14 +145,14 @@ impl Shared {
         connection: &mut Connection,
         client: u32,
         (key, value): (Bytes, Bytes),
-        intended: Duration,
+        intended_start: Duration,
     ) {
-        let started = self.now();
+        let started_at = self.now();
         connection.put(key, value).await;
         let pending = Begun {
             client,
-            intended,
-            started,
+            intended: intended_start,
+            started: started_at,
             kind: Kind::Write,
             operation: None,
         };
@@ -161,7 +161,7 @@ impl Shared {
 }
 
 /// Key and value of the next operation.
-fn next(operations: &mut Operations) -> (Bytes, Bytes) {
+fn next_put(operations: &mut Operations) -> (Bytes, Bytes) {
     match operations.next() {
         Some((_, Operation::Put { key, value })) => (key, value),
         _ => unreachable!("the workload only writes, and has no end"),
@@ -197,23 +197,23 @@ async fn measure(load: &Load, workload: &Workload) -> (Measured, Duration) {
             Arc::clone(&shared),
         ));
     } else {
-        for number in 0..load.clients {
-            let connection = connections[number as usize % connections.len()].clone();
+        for client_number in 0..load.clients {
+            let connection = connections[client_number as usize % connections.len()].clone();
             tasks.spawn(client(
                 connection,
-                number,
-                operations(number),
+                client_number,
+                operations(client_number),
                 Arc::clone(&shared),
             ));
         }
     }
     tokio::time::sleep_until(shared.started_at + WARM_UP).await;
-    let before = cpu_time(&load.members);
+    let cpu_before = cpu_time(&load.members);
     tokio::time::sleep_until(shared.started_at + window.end()).await;
-    let cpu = cpu_time(&load.members) - before;
+    let cpu_used = cpu_time(&load.members) - cpu_before;
     tasks.join_all().await;
     let shared = Arc::into_inner(shared).expect("every client has ended");
-    (shared.records.close().recorder().measured(), cpu)
+    (shared.records.close().recorder().measured(), cpu_used)
 }
 
 /// Puts at given moments, as our nodes get them: each by the first free client, and timed from the moment at which it
@@ -225,58 +225,63 @@ async fn at_rate(
     mut operations: Operations,
     shared: Arc<Shared>,
 ) {
-    let (runtime, free) = (
+    let (runtime, free_clients) = (
         Handle::current(),
         Arc::new(Semaphore::new(clients as usize)),
     );
     // On a thread of its own: the runtime's timers have a resolution of a millisecond, which would be most of the
     // latency.
-    let pace_maker = tokio::task::spawn_blocking(move || {
+    let pacer = tokio::task::spawn_blocking(move || {
         let mut puts = JoinSet::new();
         let end = shared.window.end();
-        for (number, intended) in schedule.take_while(|time| *time < end).enumerate() {
-            thread::sleep(intended.saturating_sub(shared.now()));
-            let client = number as u32 % clients;
-            shared.records.issue(client, intended);
-            let (mut connection, free) = (
-                connections[number % connections.len()].clone(),
-                Arc::clone(&free),
+        for (operation_index, intended_start) in schedule.take_while(|time| *time < end).enumerate()
+        {
+            thread::sleep(intended_start.saturating_sub(shared.now()));
+            let client = operation_index as u32 % clients;
+            shared.records.issue(client, intended_start);
+            let (mut connection, free_clients) = (
+                connections[operation_index % connections.len()].clone(),
+                Arc::clone(&free_clients),
             );
-            let (pair, shared) = (next(&mut operations), Arc::clone(&shared));
+            let (key_value, shared) = (next_put(&mut operations), Arc::clone(&shared));
             let put = async move {
-                let _client = match free.try_acquire() {
+                let _client = match free_clients.try_acquire() {
                     Ok(permit) => {
-                        let lateness = shared.now().saturating_sub(intended);
-                        shared.records.late(client, intended, lateness);
+                        let lateness = shared.now().saturating_sub(intended_start);
+                        shared.records.late(client, intended_start, lateness);
                         permit
                     }
                     // All are busy, which is not the clients' fault.
-                    Err(_) => free.acquire().await.expect("it is never closed"),
+                    Err(_) => free_clients.acquire().await.expect("it is never closed"),
                 };
-                shared.put(&mut connection, client, pair, intended).await;
+                shared
+                    .put(&mut connection, client, key_value, intended_start)
+                    .await;
             };
             puts.spawn_on(put, &runtime);
         }
         puts
     });
-    let puts = pace_maker.await.expect("it does not panic");
+    let puts = pacer.await.expect("it does not panic");
     puts.join_all().await;
 }
 
 /// Sends the next put after each response.
 async fn client(
     mut connection: Connection,
-    number: u32,
+    client_number: u32,
     mut operations: Operations,
     shared: Arc<Shared>,
 ) {
     loop {
-        let intended = shared.now();
-        if intended >= shared.window.end() {
+        let intended_start = shared.now();
+        if intended_start >= shared.window.end() {
             break;
         }
-        shared.records.issue(number, intended);
-        let pair = next(&mut operations);
-        shared.put(&mut connection, number, pair, intended).await;
+        shared.records.issue(client_number, intended_start);
+        let key_value = next_put(&mut operations);
+        shared
+            .put(&mut connection, client_number, key_value, intended_start)
+            .await;
     }
 }

@@ -26,7 +26,7 @@ impl Client {
     /// bytes. A register has no leader, so its clients are spread over the nodes. Others start at
     /// node 1 and follow redirects.
     #[must_use]
-    pub fn new(contract: Contract, number: u32, nodes: u16, payload: usize) -> Self {
+    pub fn new(contract: Contract, number: u32, nodes: u16, payload_bytes: usize) -> Self {
         let home = match contract {
             Contract::Register => 1 + (number % u32::from(nodes)) as u16,
             Contract::ReplicatedLog | Contract::AtomicCommit => 1,
@@ -37,7 +37,7 @@ impl Client {
             nodes,
             home: NodeId(home),
             sequence: 0,
-            payload: vec![7; payload.max(8)],
+            payload: vec![7; payload_bytes.max(8)],
         }
     }
 

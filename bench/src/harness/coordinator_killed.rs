@@ -12,7 +12,7 @@ use consensus_core::{
     Algorithm, Input, NodeId, Time, Token,
     contract::atomic_commit::{Event, Kept, Outcome, Request, Vote},
     replicated,
-    sim::{Step as Progress, World, measure::Laboratory},
+    sim::{Step as WorldStep, World, measure::Laboratory},
     sorted::SortedMap,
 };
 use std::{fmt, time::Duration};
@@ -163,7 +163,7 @@ struct ProtocolSetup<O> {
 /// If a run does not reach its step, or violates a property other than atomicity.
 pub fn rows() -> Result<Vec<Row>, String> {
     let mut rows = Vec::new();
-    for partition in [false, true] {
+    for is_partitioned in [false, true] {
         for step in Step::ALL {
             let three_phase = |mode| ProtocolSetup {
                 nodes: 4,
@@ -197,15 +197,15 @@ pub fn rows() -> Result<Vec<Row>, String> {
                 decision_message: two_phase.decision_message,
             };
             let cells = [
-                run_trial::<TwoPhase>(&two_phase, step, partition),
-                run_trial::<ThreePhase>(&three_phase(Mode::Classic), step, partition),
-                run_trial::<ThreePhase>(&three_phase(Mode::Quorum), step, partition),
-                run_trial::<OverRaft>(&replicated, step, partition),
+                run_trial::<TwoPhase>(&two_phase, step, is_partitioned),
+                run_trial::<ThreePhase>(&three_phase(Mode::Classic), step, is_partitioned),
+                run_trial::<ThreePhase>(&three_phase(Mode::Quorum), step, is_partitioned),
+                run_trial::<OverRaft>(&replicated, step, is_partitioned),
             ];
             let [a, b, c, d] = cells;
             rows.push(Row {
                 step,
-                partition,
+                partition: is_partitioned,
                 cells: [a?, b?, c?, d?],
             });
         }
@@ -249,7 +249,7 @@ struct KillTrial<A: Algorithm> {
 fn run_trial<A>(
     setup: &ProtocolSetup<A::Options>,
     step: Step,
-    partition: bool,
+    is_partitioned: bool,
 ) -> Result<Option<Cell>, String>
 where
     A: Algorithm<Request = Request, Event = Event>,
@@ -281,12 +281,12 @@ where
     trial.run_to_step(setup, step)?;
     let killed_at = trial.world.now();
     trial.world.crash(index_of(coordinator), None);
-    if partition {
+    if is_partitioned {
         trial.set_partitioned(true);
     }
     trial.run_until(killed_at + WATCHED)?;
-    let locks = trial.in_doubt_count();
-    let blocked = match locks {
+    let lock_holders = trial.in_doubt_count();
+    let blocked_time = match lock_holders {
         0 => {
             let last_outcome_at = trial.outcomes.values().map(|(time, _)| *time).max();
             last_outcome_at.unwrap_or(killed_at).since(killed_at)
@@ -298,11 +298,11 @@ where
     trial.set_coordinator_links_cut(false, &PARTICIPANTS);
     trial.restart_coordinator()?;
     trial.run_until(killed_at + WATCHED * 2)?;
-    let final_state = trial.final_state(locks)?;
+    let ending = trial.final_state(lock_holders)?;
     Ok(Some(Cell {
-        ending: final_state,
-        blocked,
-        locks,
+        ending,
+        blocked: blocked_time,
+        locks: lock_holders,
     }))
 }
 
@@ -458,7 +458,7 @@ where
 
     fn step(&mut self) -> Result<bool, String> {
         let step_result = self.world.step();
-        let idle = matches!(step_result, Ok(Progress::Idle));
+        let idle = matches!(step_result, Ok(WorldStep::Idle));
         self.record_divergence(step_result.map(drop))?;
         self.run_participants()?;
         Ok(!idle && !self.diverged)
@@ -490,12 +490,12 @@ where
         in_doubt.count()
     }
 
-    fn final_state(&self, locks: usize) -> Result<Ending, String> {
+    fn final_state(&self, lock_holders: usize) -> Result<Ending, String> {
         let mut outcomes = self.outcomes.values().map(|(_, outcome)| *outcome);
-        let Some(first) = outcomes.next() else {
+        let Some(first_outcome) = outcomes.next() else {
             return Err(format!("{}: no node learned an outcome", A::NAME));
         };
-        if self.diverged || outcomes.any(|outcome| outcome != first) {
+        if self.diverged || outcomes.any(|outcome| outcome != first_outcome) {
             return Ok(Ending::Diverged);
         }
         if self.in_doubt_count() > 0 {
@@ -504,9 +504,9 @@ where
                 A::NAME
             ));
         }
-        Ok(match locks {
-            0 => Ending::Ended(first),
-            _ => Ending::Blocked(first),
+        Ok(match lock_holders {
+            0 => Ending::Ended(first_outcome),
+            _ => Ending::Blocked(first_outcome),
         })
     }
 }

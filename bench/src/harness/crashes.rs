@@ -59,7 +59,7 @@ fn commits_after_crashes<A: Algorithm>(
 struct Cluster<A: Algorithm> {
     world: World<A>,
     nodes: u16,
-    calls: u64,
+    calls_sent: u64,
 }
 
 impl<A: Algorithm> Cluster<A> {
@@ -73,7 +73,7 @@ impl<A: Algorithm> Cluster<A> {
         let mut cluster = Self {
             world,
             nodes,
-            calls: 0,
+            calls_sent: 0,
         };
         cluster.run_for(SETTLE_TIME)?;
         Ok(cluster)
@@ -112,8 +112,8 @@ impl<A: Algorithm> Cluster<A> {
     }
 
     fn call(&mut self, client: &Client) -> Result<Option<Answer>, String> {
-        self.calls += 1;
-        let id = CallId(self.calls);
+        self.calls_sent += 1;
+        let id = CallId(self.calls_sent);
         let call = Call {
             id,
             client: client.id(),

@@ -58,9 +58,9 @@ impl Election {
     pub fn outage(&self, seed: u64) -> Result<Option<Duration>, String> {
         let mut world = self.world_without_pre_vote(seed)?;
         let leader = self.elect_first_leader(&mut world)?;
-        let last_heartbeat = self.make_followers_lag(&mut world, leader)?;
+        let last_heartbeat_at = self.make_followers_lag(&mut world, leader)?;
         let mut rng = Chance::new(seed, CRASH_RNG_STREAM);
-        let crash_at = last_heartbeat + rng.span(Duration::ZERO..=self.heartbeat_interval());
+        let crash_at = last_heartbeat_at + rng.span(Duration::ZERO..=self.heartbeat_interval());
         run_until_time(&mut world, crash_at)?;
         world.crash(index_of(leader), Some(Keep::All));
         let end = crash_at + self.cutoff;
@@ -138,8 +138,10 @@ impl Election {
         run_until_heartbeat(world)?;
         let last_heartbeat_at = world.now();
         let survivors = self.live_nodes().filter(|node| *node != leader);
-        let lagging: Vec<_> = survivors.take(self.ineligible.into()).collect();
-        lagging.iter().for_each(|node| world.cut(leader, *node));
+        let lagging_nodes: Vec<_> = survivors.take(self.ineligible.into()).collect();
+        lagging_nodes
+            .iter()
+            .for_each(|node| world.cut(leader, *node));
         let mut commands = Commands::default();
         commands.push(b"newest");
         let token = None;
@@ -151,7 +153,9 @@ impl Election {
             )
             .map_err(|e| e.to_string())?;
         run_until(world, |world| world.sent_of("Append") > appends_before)?;
-        lagging.iter().for_each(|node| world.mend(leader, *node));
+        lagging_nodes
+            .iter()
+            .for_each(|node| world.mend(leader, *node));
         let next_heartbeat_at = last_heartbeat_at + self.heartbeat_interval();
         run_until_time(world, next_heartbeat_at)?;
         Ok(next_heartbeat_at)
@@ -292,16 +296,19 @@ mod tests {
                 .filter(|seed| splits(5, 4, delay_fraction, *seed).unwrap())
                 .count()
         };
-        let (wide, narrow) = (count_splits(0.1), count_splits(0.3));
-        assert!(wide * 2 < narrow, "{wide} {narrow}");
+        let (wide_range_splits, narrow_range_splits) = (count_splits(0.1), count_splits(0.3));
+        assert!(
+            wide_range_splits * 2 < narrow_range_splits,
+            "{wide_range_splits} {narrow_range_splits}"
+        );
     }
 
     #[test]
     fn the_formula_gives_the_published_figures() {
-        for (servers, alive, delay, published) in
+        for (servers, alive, delay_fraction, published) in
             [(5, 4, 0.1, 0.0523), (5, 4, 0.2, 0.1808), (9, 5, 0.1, 0.41)]
         {
-            let computed = split_probability(servers, alive, delay);
+            let computed = split_probability(servers, alive, delay_fraction);
             assert!(
                 (computed - published).abs() < 5e-4,
                 "{computed} {published}"

@@ -61,7 +61,7 @@ impl<A: Algorithm> Inbox<A> {
 #[derive(Debug)]
 struct World<A: Algorithm, L> {
     inboxes: Vec<Inbox<A>>,
-    decided: Vec<u64>,
+    decided_counts: Vec<u64>,
     load: L,
 }
 
@@ -94,7 +94,7 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
                     .iter()
                     .map(|_| Inbox::with_inputs(vec![Input::Start]))
                     .collect(),
-                decided: vec![0; members.count()],
+                decided_counts: vec![0; members.count()],
                 load: L::new(nodes),
             },
             spare_inbox: Inbox::with_inputs(Vec::new()),
@@ -114,9 +114,9 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
         let World {
             inboxes,
             load,
-            decided,
+            decided_counts,
         } = &mut self.world;
-        let target_decided = decided[0] + count as u64;
+        let target_decided = decided_counts[0] + count as u64;
         load.propose(count, &mut |node, request| {
             hot_vec::push(
                 &mut inboxes[index_of(node)].other_inputs,
@@ -125,9 +125,9 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
         });
         self.run_until(|world| {
             world
-                .decided
+                .decided_counts
                 .iter()
-                .all(|decided| *decided == target_decided)
+                .all(|count| *count == target_decided)
         });
     }
 
@@ -154,7 +154,11 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
                 break;
             }
         }
-        panic!("{} is stuck: decided {:?}", A::NAME, self.world.decided);
+        panic!(
+            "{} is stuck: decided {:?}",
+            A::NAME,
+            self.world.decided_counts
+        );
     }
 
     /// Runs one batch at every node that has inputs. Returns whether there was any.
@@ -242,12 +246,12 @@ impl<A: Algorithm, L: Load<A>> Outlet<A::Message, A::Event> for InboxOutlet<'_, 
     fn event(&mut self, event: A::Event) {
         let World {
             inboxes,
-            decided,
+            decided_counts,
             load,
         } = &mut *self.world;
         let inbox = &mut inboxes[index_of(self.from)];
         let mut submit = |request| hot_vec::push(&mut inbox.other_inputs, Input::Request(request));
-        decided[index_of(self.from)] += load.told(self.from, event, &mut submit);
+        decided_counts[index_of(self.from)] += load.told(self.from, event, &mut submit);
     }
 
     #[inline]

@@ -129,8 +129,8 @@ impl<A: Runnable> InProcess<A> {
     fn transfer_leadership_to_first_node(&mut self) {
         let is_at_first_node = |client: &Client| client.home() == FIRST_NODE;
         while !self.clients.iter().all(is_at_first_node) {
-            let leader = usize::from(self.clients[0].home().0) - 1;
-            let handle = self.nodes[leader].handle();
+            let leader_index = usize::from(self.clients[0].home().0) - 1;
+            let handle = self.nodes[leader_index].handle();
             // The request is rejected if leadership has moved meanwhile; the next iteration asks
             // the new leader.
             self.tokio

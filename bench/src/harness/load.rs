@@ -101,7 +101,7 @@ pub struct LogLoad {
     leader: Option<NodeId>,
     nodes: Vec<LogNode>,
     payload: [u8; PAYLOAD_BYTES],
-    proposed: u64,
+    proposed_count: u64,
 }
 
 #[derive(Debug, Default)]
@@ -158,7 +158,7 @@ where
             leader: None,
             nodes: (0..nodes).map(|_| LogNode::default()).collect(),
             payload: [7; PAYLOAD_BYTES],
-            proposed: 0,
+            proposed_count: 0,
         }
     }
 
@@ -171,8 +171,8 @@ where
         let leader = self.leader.expect("is_ready comes first");
         let mut commands = Commands::with_room(count * PAYLOAD_BYTES);
         for _ in 0..count {
-            self.proposed += 1;
-            self.payload[..8].copy_from_slice(&self.proposed.to_le_bytes());
+            self.proposed_count += 1;
+            self.payload[..8].copy_from_slice(&self.proposed_count.to_le_bytes());
             commands.push(&self.payload);
         }
         submit(
@@ -192,9 +192,10 @@ where
     fn told(&mut self, node: NodeId, event: P::Event, submit: &mut impl FnMut(P::Request)) -> u64 {
         match event {
             replicated_log::Event::Committed(run) => {
-                let last = run.last();
-                if last.0 - self.node_mut(node).snapshot_index.0 >= SNAPSHOT_INTERVAL_ENTRIES {
-                    submit(self.take_snapshot(node, last, run.epoch()));
+                let last_index = run.last();
+                if last_index.0 - self.node_mut(node).snapshot_index.0 >= SNAPSHOT_INTERVAL_ENTRIES
+                {
+                    submit(self.take_snapshot(node, last_index, run.epoch()));
                 }
                 count_commands(&run)
             }

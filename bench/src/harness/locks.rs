@@ -212,12 +212,12 @@ impl<A: Locking> Contended<A> {
     }
 
     fn call(&mut self, client: u64) -> Result<(), String> {
-        let (operation, calls) = &mut self.clients[client as usize];
-        *calls += 1;
+        let (operation, calls_sent) = &mut self.clients[client as usize];
+        *calls_sent += 1;
         let call = Call {
-            id: CallId(*calls * CLIENTS + client),
+            id: CallId(*calls_sent * CLIENTS + client),
             client: ClientId(client.into()),
-            sequence: Sequence(*calls),
+            sequence: Sequence(*calls_sent),
             body: encode(operation),
         };
         match self.world.call(0, call) {

@@ -137,7 +137,7 @@ where
         progress: None,
         epochs: 0,
     };
-    let mut epochs = Vec::new();
+    let mut seen_epochs = Vec::new();
     let mut next_proposal_at = start;
     world.take_told();
     while next_proposal_at < start + duration {
@@ -153,8 +153,8 @@ where
                     Event::LeaderChanged {
                         epoch,
                         leader: Some(_),
-                    } if !epochs.contains(&epoch) => {
-                        epochs.push(epoch);
+                    } if !seen_epochs.contains(&epoch) => {
+                        seen_epochs.push(epoch);
                         has_new_epoch = true;
                     }
                     Event::Committed(run)
@@ -171,7 +171,7 @@ where
             }
         }
     }
-    verdict.epochs = epochs.len();
+    verdict.epochs = seen_epochs.len();
     Ok(verdict)
 }
 

@@ -85,8 +85,8 @@ impl<A: Runnable> Quic<A> {
         let tokio = self.tokio.as_ref().expect("taken by drop alone");
         tokio.block_on(async {
             let start = Instant::now();
-            for number in call_numbers {
-                if number > 0 {
+            for call_number in call_numbers {
+                if call_number > 0 {
                     client.advance();
                 }
                 let mut response = execute(quic_client, client).await;
@@ -98,7 +98,7 @@ impl<A: Runnable> Quic<A> {
                     }
                 }
                 // Contracts without sessions reject the call that opens one.
-                let has_succeeded = number == 0 || client.outcome(&response) == Outcome::Done;
+                let has_succeeded = call_number == 0 || client.outcome(&response) == Outcome::Done;
                 assert!(has_succeeded, "{response:?} though nothing failed");
             }
             start.elapsed()

@@ -91,11 +91,11 @@ pub struct Row {
 /// If a property is violated, or a transaction fails without a machine failure.
 pub fn rows() -> Result<Vec<Row>, String> {
     Ok(vec![
-        writing("one command in one Raft group", &OneGroup)?,
-        writing("writes to one shard", &ShardedTransaction::writing(1))?,
-        writing("writes to two shards", &ShardedTransaction::writing(2))?,
-        writing("writes to three shards", &ShardedTransaction::writing(3))?,
-        writing(
+        measure_writes("one command in one Raft group", &OneGroup)?,
+        measure_writes("writes to one shard", &ShardedTransaction::writing(1))?,
+        measure_writes("writes to two shards", &ShardedTransaction::writing(2))?,
+        measure_writes("writes to three shards", &ShardedTransaction::writing(3))?,
+        measure_writes(
             "two-phase commit of two machines, not replicated",
             &PlainTwoPhase,
         )?,
@@ -104,7 +104,7 @@ pub fn rows() -> Result<Vec<Row>, String> {
     ])
 }
 
-fn writing(name: &'static str, subject: &impl Subject) -> Result<Row, String> {
+fn measure_writes(name: &'static str, subject: &impl Subject) -> Result<Row, String> {
     Ok(Row {
         name,
         cost: trial::cost(subject)?,
@@ -134,20 +134,20 @@ pub(crate) fn sheet_row(nodes: u16) -> Result<cost::Row, String> {
         nodes,
         ..ShardedTransaction::writing(2)
     };
-    let mut survived = 0;
+    let mut survived_crashes = 0;
     let mut trial = Trial::start_stable(&subject, 0)?;
     for victim in 1..nodes {
         trial.kill(NodeId(victim));
         if trial.time_until_writable(WATCHED / 10)?.is_none() {
             break;
         }
-        survived = victim;
+        survived_crashes = victim;
     }
     Ok(cost::Row {
         algorithm: "twophase over 2 shards",
         nodes,
         cost: trial::cost(&subject)?,
-        survived,
+        survived: survived_crashes,
     })
 }
 
@@ -261,8 +261,8 @@ impl Subject for PlainTwoPhase {
         Some(NodeId(1))
     }
 
-    fn body(&self, number: u64) -> Bytes {
-        bank::body(&bank::transfer(self.nodes(), 1, number, VALUE))
+    fn body(&self, call_number: u64) -> Bytes {
+        bank::body(&bank::transfer(self.nodes(), 1, call_number, VALUE))
     }
 
     fn is_done(&self, response: &Answer) -> bool {
@@ -313,18 +313,19 @@ impl Subject for ShardedTransaction {
     }
 
     fn coordinator(&self, world: &World<OverShards>) -> Option<NodeId> {
-        let host = |shard: usize| {
+        let leader_machine = |shard: usize| {
             world.members().iter().find(|machine| {
                 let status = world.protocol(*machine).map(OverShards::status);
-                let mut hosted = status
+                let mut hosted_shards = status
                     .into_iter()
                     .flatten()
                     .filter(|shard_status| shard_status.node.is_some());
-                hosted.any(|shard_status| usize::from(shard_status.shard.0) == shard)
+                hosted_shards.any(|shard_status| usize::from(shard_status.shard.0) == shard)
             })
         };
-        let hosts: SortedSet<_> = (1..=self.keys.len()).filter_map(host).collect();
-        host(1).filter(|_| hosts.len() == self.keys.len())
+        let leader_machines: SortedSet<_> =
+            (1..=self.keys.len()).filter_map(leader_machine).collect();
+        leader_machine(1).filter(|_| leader_machines.len() == self.keys.len())
     }
 
     fn body(&self, _: u64) -> Bytes {

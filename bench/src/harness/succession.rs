@@ -79,8 +79,10 @@ impl Campaign for Raft {
             start(world, &[*node])?;
             run_for(world, MESSAGE_DELAY * 10)?;
         }
-        let vote_requests = world.sent_of("RequestVote");
-        run_until(world, |world| world.sent_of("RequestVote") > vote_requests)
+        let vote_requests_before = world.sent_of("RequestVote");
+        run_until(world, |world| {
+            world.sent_of("RequestVote") > vote_requests_before
+        })
     }
 }
 
@@ -106,25 +108,25 @@ impl Campaign for MultiPaxos {
     }
 }
 
-/// Measures a Raft leader change with `suffix` uncommitted entries on all survivors, or on all but
+/// Measures a Raft leader change with `suffix_entries` uncommitted entries on all survivors, or on all but
 /// the candidate.
 ///
 /// # Errors
 /// If an invariant is violated, or the run makes no progress.
-pub fn raft(suffix: u64, candidate_has_suffix: bool) -> Result<Succession, String> {
-    measure_leader_change::<Raft>(suffix, candidate_has_suffix)
+pub fn raft(suffix_entries: u64, candidate_has_suffix: bool) -> Result<Succession, String> {
+    measure_leader_change::<Raft>(suffix_entries, candidate_has_suffix)
 }
 
 /// The same for Multi-Paxos.
 ///
 /// # Errors
 /// If an invariant is violated, or the run makes no progress.
-pub fn multipaxos(suffix: u64, candidate_has_suffix: bool) -> Result<Succession, String> {
-    measure_leader_change::<MultiPaxos>(suffix, candidate_has_suffix)
+pub fn multipaxos(suffix_entries: u64, candidate_has_suffix: bool) -> Result<Succession, String> {
+    measure_leader_change::<MultiPaxos>(suffix_entries, candidate_has_suffix)
 }
 
 fn measure_leader_change<A: Campaign>(
-    suffix: u64,
+    suffix_entries: u64,
     candidate_has_suffix: bool,
 ) -> Result<Succession, String> {
     let members = Members::new((1..=NODES).map(NodeId)).map_err(|e| e.to_string())?;
@@ -135,7 +137,7 @@ fn measure_leader_change<A: Campaign>(
     A::campaign(&mut world, &node_ids)?;
     run_until(&mut world, |world| is_leader(world, LEADER))?;
     run_for(&mut world, MESSAGE_DELAY * 10)?;
-    replicate_uncommitted_suffix(&mut world, &node_ids, suffix, candidate_has_suffix)?;
+    replicate_uncommitted_suffix(&mut world, &node_ids, suffix_entries, candidate_has_suffix)?;
 
     for node in &node_ids {
         world.crash(index_of(*node), Some(Keep::All));
@@ -162,13 +164,13 @@ fn measure_leader_change<A: Campaign>(
             repaired: None,
         });
     }
-    let elected = cost(time, counts);
+    let election_cost = cost(time, counts);
     let last_index = last_and_commit_index(&world, CANDIDATE).0;
     let (time, counts) = run_until(&mut world, |world| {
         last_and_commit_index(world, CANDIDATE).1 >= last_index
     })?;
     Ok(Succession {
-        elected: Some(elected),
+        elected: Some(election_cost),
         repaired: Some(cost(time, counts)),
     })
 }
@@ -177,7 +179,7 @@ fn measure_leader_change<A: Campaign>(
 fn replicate_uncommitted_suffix<A: Campaign>(
     world: &mut World<A>,
     node_ids: &[NodeId],
-    suffix: u64,
+    suffix_entries: u64,
     candidate_has_suffix: bool,
 ) -> Result<(), String> {
     for node in node_ids.iter().filter(|node| **node != LEADER) {
@@ -187,8 +189,8 @@ fn replicate_uncommitted_suffix<A: Campaign>(
         world.cut(LEADER, CANDIDATE);
     }
     let mut commands = Commands::default();
-    (0..suffix).for_each(|_| commands.push(&[7; PAYLOAD]));
-    if suffix > 0 {
+    (0..suffix_entries).for_each(|_| commands.push(&[7; PAYLOAD]));
+    if suffix_entries > 0 {
         let token = None;
         submit(world, LEADER, Request::Propose { token, commands })?;
     }
@@ -266,7 +268,7 @@ mod tests {
     #[test]
     fn raft_elects_an_up_to_date_node_and_transfers_no_entry() {
         let [without_suffix, with_suffix] =
-            [0, SUFFIX_ENTRIES].map(|suffix| raft(suffix, true).unwrap());
+            [0, SUFFIX_ENTRIES].map(|suffix_entries| raft(suffix_entries, true).unwrap());
         let (without_suffix, with_suffix) = (
             without_suffix.elected.unwrap(),
             with_suffix.elected.unwrap(),

@@ -16,7 +16,7 @@ const MAX_BUFFERED_CHANGES: usize = 8_192;
 #[derive(Debug)]
 pub(super) struct PendingTimers<T> {
     changes: Vec<Change<T>>,
-    pending: Timers<T>,
+    pending_timers: Timers<T>,
     rng: Pcg64,
 }
 
@@ -24,7 +24,7 @@ impl<T: Copy + Ord> PendingTimers<T> {
     pub(super) fn seeded(seed: u128) -> Self {
         Self {
             changes: Vec::new(),
-            pending: Timers::default(),
+            pending_timers: Timers::default(),
             rng: Pcg64::new(seed, 1),
         }
     }
@@ -69,10 +69,10 @@ impl<T: Copy + Ord> PendingTimers<T> {
         self.changes.reverse();
         self.changes.sort_by_key(|(timer, _)| *timer);
         self.changes.dedup_by_key(|(timer, _)| *timer);
-        let pending = &mut self.pending;
+        let pending_timers = &mut self.pending_timers;
         self.changes.retain(|(timer, delay_range)| {
             if delay_range.is_none() {
-                pending.cancel(*timer);
+                pending_timers.cancel(*timer);
             }
             delay_range.is_some()
         });
@@ -83,12 +83,12 @@ impl<T: Copy + Ord> PendingTimers<T> {
     pub(super) fn apply_changes(&mut self, now: Time) {
         for (timer, delay_range) in self.changes.drain(..) {
             match delay_range {
-                None => self.pending.cancel(timer),
+                None => self.pending_timers.cancel(timer),
                 Some(range) => {
                     let (low, high) = (range.start().as_nanos(), range.end().as_nanos());
                     let delay_nanos = self.rng.random_range(low..=high.max(low));
                     let delay_nanos = u64::try_from(delay_nanos).unwrap_or(u64::MAX);
-                    self.pending
+                    self.pending_timers
                         .set(timer, now + Duration::from_nanos(delay_nanos));
                 }
             }
@@ -97,12 +97,12 @@ impl<T: Copy + Ord> PendingTimers<T> {
 
     /// When the next timer fires, after [`apply_changes`](Self::apply_changes).
     pub(super) fn next_deadline(&self) -> Option<Time> {
-        self.pending.next()
+        self.pending_timers.next()
     }
 
     /// Removes and returns one timer that has fired by `now`.
     pub(super) fn pop(&mut self, now: Time) -> Option<T> {
-        self.pending.pop(now)
+        self.pending_timers.pop(now)
     }
 }
 

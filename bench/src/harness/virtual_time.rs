@@ -46,14 +46,18 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
         Self::with_disks(nodes, options, Duration::ZERO)
     }
 
-    /// Like `new`, with disk writes that take `sync`.
+    /// Like `new`, with disk writes that take `sync_latency`.
     ///
     /// # Errors
     /// As [`new`](Self::new).
-    pub fn with_disks(nodes: u16, options: &A::Options, sync: Duration) -> Result<Self, String> {
+    pub fn with_disks(
+        nodes: u16,
+        options: &A::Options,
+        sync_latency: Duration,
+    ) -> Result<Self, String> {
         let laboratory = Laboratory {
             options: options.clone(),
-            sync,
+            sync: sync_latency,
             ..Laboratory::default()
         };
         Self::start_stable(nodes, laboratory)
@@ -161,17 +165,17 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
     /// Delivers events to the applications and their resulting requests to the nodes, until nothing
     /// more happens at this instant.
     fn deliver_events(&mut self) -> Result<Vec<(NodeId, A::Event)>, String> {
-        let mut observed = Vec::new();
+        let mut delivered_events = Vec::new();
         loop {
             let events = self.world.take_told();
             if events.is_empty() {
-                return Ok(observed);
+                return Ok(delivered_events);
             }
             for (node, event) in events {
                 let mut requests = Vec::new();
                 self.load
                     .told(node, event.clone(), &mut |request| requests.push(request));
-                observed.push((node, event));
+                delivered_events.push((node, event));
                 for request in requests {
                     let node_index = usize::from(node.0) - 1;
                     self.world
@@ -252,18 +256,23 @@ pub const POLICIES: [Policy; 3] = [
 /// Runs one duel for a single instance between `proposers` of [`DUEL_NODES`] nodes. The one-way
 /// delay is uniform in [`DELAY`] ±10 %, and start times are uniform over four delays. Each ballot
 /// exceeds all that its proposer has seen, and is abandoned at the first rejection. The duel counts
-/// as undecided after `cutoff` delays.
+/// as undecided after `cutoff_delays` delays.
 ///
 /// # Errors
 /// If an invariant is violated.
-pub fn duel(policy: Policy, proposers: usize, cutoff: u64, seed: u64) -> Result<Verdict, String> {
+pub fn duel(
+    policy: Policy,
+    proposers: usize,
+    cutoff_delays: u64,
+    seed: u64,
+) -> Result<Verdict, String> {
     let duel = Duel {
         nodes: DUEL_NODES,
         proposers,
         options: duel_options(policy.backoff, GiveUp::FirstReject),
         delay: DELAY,
         spread: 4,
-        cutoff,
+        cutoff: cutoff_delays,
     };
     duel.fight::<Paxos>(seed, &duel_request, "Prepare", &|event| {
         matches!(event, register::Event::Chosen { .. })
@@ -300,14 +309,14 @@ pub fn duel_request(node: NodeId) -> register::Request {
 pub const STAGED_DELAY: Duration = Duration::from_millis(3);
 
 /// Runs a deterministic duel between `nodes` nodes that are a constant [`STAGED_DELAY`] apart. One
-/// node proposes at each time in `starts`, and retries immediately. Returns when the first of them
+/// node proposes at each time in `start_times`, and retries immediately. Returns when the first of them
 /// learns a decision, if within `timeout`, and how many ballots were started.
 ///
 /// # Errors
 /// If an invariant is violated.
 pub fn staged(
     nodes: usize,
-    starts: &[Duration],
+    start_times: &[Duration],
     timeout: Duration,
 ) -> Result<(Option<Duration>, u64), String> {
     let laboratory = Laboratory {
@@ -319,10 +328,10 @@ pub fn staged(
         ..Laboratory::default()
     };
     let mut world = laboratory.world::<Paxos>()?;
-    for (node_index, start) in starts.iter().enumerate() {
+    for (node_index, start) in start_times.iter().enumerate() {
         world.call_at(Time::ZERO + *start, node_index as u64);
     }
-    let ballots = |world: &World<Paxos>| world.sent_of("Prepare") / (nodes as u64 - 1);
+    let count_ballots = |world: &World<Paxos>| world.sent_of("Prepare") / (nodes as u64 - 1);
     while world
         .next()
         .is_some_and(|next| next <= Time::ZERO + timeout)
@@ -338,8 +347,8 @@ pub fn staged(
             .iter()
             .any(|(_, event)| matches!(event, register::Event::Chosen { .. }))
         {
-            return Ok((Some(world.now().since(Time::ZERO)), ballots(&world)));
+            return Ok((Some(world.now().since(Time::ZERO)), count_ballots(&world)));
         }
     }
-    Ok((None, ballots(&world)))
+    Ok((None, count_ballots(&world)))
 }

@@ -124,7 +124,7 @@ impl<C: Caller> Load<C> {
         if let Some(account) = request.account {
             self.records.transferred(client.number, account, outcome);
         }
-        let pending = Begun {
+        let begun_operation = Begun {
             client: client.number,
             intended: intended_start,
             started: started_at,
@@ -133,7 +133,7 @@ impl<C: Caller> Load<C> {
         };
         let response = response.filter(|_| request.transaction.is_none());
         let result = response.as_ref().and_then(app::result);
-        self.records.end(pending, ended_at, outcome, result);
+        self.records.end(begun_operation, ended_at, outcome, result);
     }
 
     /// Sends a request, and again after every lock conflict, until it times out.

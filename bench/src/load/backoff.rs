@@ -70,7 +70,7 @@ mod tests {
     struct SimulatedCluster<A: Algorithm> {
         world: World<A>,
         started_at: Instant,
-        calls: u64,
+        calls_sent: u64,
         responses: BTreeMap<CallId, Answer>,
     }
 
@@ -104,16 +104,16 @@ mod tests {
             _: Duration,
         ) -> Result<Answer, CallError> {
             let id = {
-                let mut nodes = self.0.lock().unwrap();
-                nodes.calls += 1;
-                let id = CallId(nodes.calls);
+                let mut cluster = self.0.lock().unwrap();
+                cluster.calls_sent += 1;
+                let id = CallId(cluster.calls_sent);
                 let call = Call {
                     id,
                     client,
                     sequence,
                     body,
                 };
-                nodes
+                cluster
                     .advance()
                     .world
                     .call(usize::from(replica.node.0) - 1, call)
@@ -157,7 +157,7 @@ mod tests {
     /// Eight coordinators on one key. Returns the commits, the aborts and the fairness.
     async fn contend<A: Algorithm + 'static>(
         options: A::Options,
-        backoff: bool,
+        has_backoff: bool,
     ) -> (u64, u64, Option<f64>)
     where
         World<A>: Send,
@@ -169,20 +169,20 @@ mod tests {
             world.start(node.into()).unwrap();
         }
         let started_at = Instant::now();
-        let nodes = SimulatedCluster {
+        let cluster = SimulatedCluster {
             world,
             started_at,
-            calls: 0,
+            calls_sent: 0,
             responses: BTreeMap::new(),
         };
         let options = LoadOptions {
-            backoff,
+            backoff: has_backoff,
             round_trip: ROUND_TRIP,
             ..LoadOptions::default()
         };
         let window = Window {
             warmup: Duration::from_millis(200),
-            measured: Duration::from_millis(if backoff { 5_000 } else { 200 }),
+            measured: Duration::from_millis(if has_backoff { 5_000 } else { 200 }),
             timeout: Duration::from_millis(1_100),
         };
         let load = Arc::new(Load {
@@ -196,7 +196,7 @@ mod tests {
             rate: None,
             window,
             slack: Duration::ZERO,
-            caller: Coordinators(Mutex::new(nodes), options),
+            caller: Coordinators(Mutex::new(cluster), options),
             groups: Groups::new(1, NODES),
             records: RecordShards::new(window, false, 1),
             outages: Arc::new(Outages::new(0, 1)),

@@ -62,7 +62,7 @@ impl LoadClient {
     /// # Errors
     /// When the workload is invalid.
     pub fn new(
-        number: u32,
+        client_number: u32,
         contract: Contract,
         nodes: u16,
         shards: Option<u16>,
@@ -74,20 +74,20 @@ impl LoadClient {
             workload.read_ratio = 0.0;
         }
         Ok(Self {
-            number,
+            number: client_number,
             id: ClientId(rand::random()),
             timeout: None,
             is_open: false,
             kind: Kind::Write,
             age: 1,
-            backoff: Backoff::new(seeded_rng(workload.seed, RngStream::Backoff, number)),
+            backoff: Backoff::new(seeded_rng(workload.seed, RngStream::Backoff, client_number)),
             sessions: AssertUnwindSafe(Vec::new()),
             participants: Participants::new(nodes, None),
             contract,
             nodes,
             shards,
             sequence: 0,
-            operations: workload.client(number)?,
+            operations: workload.client(client_number)?,
         })
     }
 
@@ -136,8 +136,8 @@ impl LoadClient {
     }
 
     /// A read of accounts on shards.
-    pub fn read(&mut self, number: u64) -> Question {
-        self.get(app::key(number))
+    pub fn read(&mut self, account_number: u64) -> Question {
+        self.get(app::key(account_number))
     }
 
     /// A read of a key.
@@ -146,8 +146,8 @@ impl LoadClient {
     }
 
     /// A write to the key or the accounts of this number, with the run's payload size.
-    pub fn write_to(&mut self, number: u64) -> Question {
-        let operation = self.operations.put(number);
+    pub fn write_to(&mut self, key_number: u64) -> Question {
+        let operation = self.operations.put(key_number);
         self.build_request(Kind::Write, operation)
     }
 
@@ -184,16 +184,16 @@ impl LoadClient {
 
     /// A transaction on shards over the same accounts as a transfer.
     fn build_sharded_request(&self, kind: Kind, operation: kv::Operation, shards: u16) -> Question {
-        let (number, note) = key_number_and_value(operation);
+        let (account_number, note) = key_number_and_value(operation);
         let accounts = Accounts {
-            number,
+            number: account_number,
             banks: self.nodes,
             shards,
         };
-        let element = (u64::from(self.number) << 32) | (self.sequence & u64::from(u32::MAX));
+        let transaction_id = (u64::from(self.number) << 32) | (self.sequence & u64::from(u32::MAX));
         let (transaction, body) = match kind {
-            Kind::Write => accounts.append_transaction(element, note),
-            Kind::Read => accounts.read_transaction(element),
+            Kind::Write => accounts.append_transaction(transaction_id, note),
+            Kind::Read => accounts.read_transaction(transaction_id),
         };
         Question {
             kind,
@@ -221,8 +221,8 @@ fn key_number_and_value(operation: kv::Operation) -> (u64, Bytes) {
         kv::Operation::Get { key } => (key, Bytes::new()),
         _ => (Bytes::new(), Bytes::new()),
     };
-    let number = key.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-    (number, value)
+    let key_number = key.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+    (key_number, value)
 }
 
 impl<C> Load<C> {
@@ -230,22 +230,28 @@ impl<C> Load<C> {
     ///
     /// # Errors
     /// When the workload is invalid.
-    pub fn client(&self, number: u32) -> Result<LoadClient, WorkloadError> {
+    pub fn client(&self, client_number: u32) -> Result<LoadClient, WorkloadError> {
         let shards = self.groups.shards();
-        LoadClient::new(number, self.contract, self.nodes, shards, &self.workload)
+        LoadClient::new(
+            client_number,
+            self.contract,
+            self.nodes,
+            shards,
+            &self.workload,
+        )
     }
 }
 
 impl<C: Caller> Load<C> {
     /// A client that follows the load's options.
-    pub(super) fn measured_client(&self, number: u32) -> Result<LoadClient, WorkloadError> {
-        let (mut client, options) = (self.client(number)?, self.caller.options());
+    pub(super) fn measured_client(&self, client_number: u32) -> Result<LoadClient, WorkloadError> {
+        let (mut client, options) = (self.client(client_number)?, self.caller.options());
         client.participants = Participants::new(self.nodes, options.participants);
-        if let Some(site) = self.groups.site_of(number) {
-            let sites = self.groups.sites().len();
+        if let Some(site) = self.groups.site_of(client_number) {
+            let site_count = self.groups.sites().len();
             client
                 .operations
-                .set_site(&self.workload, site, sites, options.site_keys);
+                .set_site(&self.workload, site, site_count, options.site_keys);
         }
         Ok(client)
     }

@@ -66,8 +66,8 @@ pub fn read_written<'a>(
 }
 
 /// As [`super::probe()`].
-pub fn probe(load: Arc<Load>, fault: usize) -> Work<'static, ()> {
-    Box::pin(super::probe(load, fault))
+pub fn probe(load: Arc<Load>, fault_index: usize) -> Work<'static, ()> {
+    Box::pin(super::probe(load, fault_index))
 }
 
 /// As [`super::serves`].

@@ -96,7 +96,7 @@ impl Connections {
             let connections = self
                 .connections_at(*site)
                 .iter()
-                .filter_map(|groups| groups.first());
+                .filter_map(|group_clients| group_clients.first());
             targets.extend(connections.map(|connection| (connection, *node)));
         }
         for batch in targets.chunks(CONCURRENT_CONNECTS) {
@@ -116,7 +116,7 @@ impl Connections {
             .iter()
             .chain(self.site_connections.iter().flatten());
         // The clients of all groups share their table of addresses.
-        for connection in connections.filter_map(|groups| groups.first()) {
+        for connection in connections.filter_map(|group_clients| group_clients.first()) {
             connection.client.set_address(node, address);
         }
     }
@@ -180,14 +180,16 @@ impl Load<Connections> {
         self.group_client(0, 0).current_node()
     }
 
-    fn group_client(&self, number: u32, group: usize) -> &Client {
-        let connections = self.caller.connections_at(self.groups.site_of(number));
-        let number_at_site = number as usize / self.groups.sites().len().max(1);
+    fn group_client(&self, client_number: u32, group: usize) -> &Client {
+        let connections = self
+            .caller
+            .connections_at(self.groups.site_of(client_number));
+        let number_at_site = client_number as usize / self.groups.sites().len().max(1);
         let GroupClient {
             client,
             nearest_node_client,
         } = &connections[number_at_site % connections.len()][group];
-        match self.groups.preferred_node(number, group) {
+        match self.groups.preferred_node(client_number, group) {
             Some(node) => nearest_node_client.get_or_init(|| client.near(node)),
             None => client,
         }

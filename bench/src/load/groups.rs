@@ -58,9 +58,9 @@ impl Groups {
 
     /// Spreads `clients` clients evenly over sites, given the nearest node of each site.
     #[must_use]
-    pub fn with_sites(mut self, nearest: &[NodeId], clients: u32) -> Self {
-        self.nearest_nodes = nearest.to_vec();
-        self.routers.set_sites(nearest);
+    pub fn with_sites(mut self, nearest_nodes: &[NodeId], clients: u32) -> Self {
+        self.nearest_nodes = nearest_nodes.to_vec();
+        self.routers.set_sites(nearest_nodes);
         self.located_clients = clients;
         self
     }
@@ -165,13 +165,13 @@ mod tests {
     #[test]
     fn clients_of_shards_are_spread_over_the_nodes() {
         let groups = Groups::of_shards(4, 3);
-        let node = |client| {
+        let preferred_node_of = |client| {
             groups
                 .preferred_node(client, groups.of(client, None))
                 .unwrap()
                 .0
         };
-        assert_eq!([0, 1, 2, 3].map(node), [1, 2, 3, 1]);
+        assert_eq!([0, 1, 2, 3].map(preferred_node_of), [1, 2, 3, 1]);
         assert_eq!((groups.parts(), groups.ids()), (4, vec![GroupId(0); 3]));
     }
 }

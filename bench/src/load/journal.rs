@@ -127,7 +127,7 @@ mod tests {
                 records.late(client, intended, ms(1));
                 records.record_retry(client, intended);
                 let kind = [Kind::Read, Kind::Write][client as usize % 2];
-                let pending = Begun {
+                let begun_operation = Begun {
                     client,
                     intended,
                     started: intended + ms(1),
@@ -135,7 +135,7 @@ mod tests {
                     operation: None,
                 };
                 records.end(
-                    pending,
+                    begun_operation,
                     intended + ms(5),
                     OUTCOMES[client as usize % 5],
                     None,

@@ -98,9 +98,9 @@ impl Load<Connections> {
         let mut routes = BTreeSet::new();
         for node in nodes {
             routes.insert((None, node));
-            for (site, nearest) in self.groups.sites().enumerate() {
+            for (site, nearest_node) in self.groups.sites().enumerate() {
                 if is_selected(site) {
-                    routes.extend([(Some(site), node), (Some(site), nearest)]);
+                    routes.extend([(Some(site), node), (Some(site), nearest_node)]);
                 }
             }
         }
@@ -140,8 +140,9 @@ pub async fn clients_at(
     site: usize,
 ) -> anyhow::Result<Vec<LoadClient>> {
     load.connect_sites(|other| other == site).await;
-    let numbers = (0..load.clients).filter(|number| load.groups.site_of(*number) == Some(site));
-    let clients = numbers.map(|number| load.measured_client(number));
+    let client_numbers =
+        (0..load.clients).filter(|number| load.groups.site_of(*number) == Some(site));
+    let clients = client_numbers.map(|number| load.measured_client(number));
     Ok(open::open_sessions(load, clients.collect::<Result<_, _>>()?).await)
 }
 

@@ -33,8 +33,8 @@ pub async fn observe<C: Caller>(load: Arc<Load<C>>, mut client: LoadClient) {
     load.open(&mut client).await;
     while load.now() < load.window.end() {
         // The same distribution as that of the load.
-        let number = client.next_number();
-        let request = client.read(number);
+        let account_number = client.next_number();
+        let request = client.read(account_number);
         load.read(&mut client, &request).await;
         sleep(READ_INTERVAL).await;
     }
@@ -86,7 +86,7 @@ pub async fn read_all<C: Caller>(
     mut on_progress: impl FnMut(usize, usize),
 ) -> anyhow::Result<Option<String>> {
     let changed_accounts: Vec<_> = load.records.changed().into_iter().collect();
-    let count = changed_accounts.len();
+    let account_count = changed_accounts.len();
     let progress = Arc::new(ReadProgress {
         changed_accounts,
         next_index: AtomicUsize::new(0),
@@ -101,21 +101,29 @@ pub async fn read_all<C: Caller>(
         client.timeout = Some(READ_TIMEOUT + load.slack);
         let (load, progress) = (Arc::clone(load), Arc::clone(&progress));
         readers.spawn(async move {
-            let mut unread = 0;
-            while let Some(number) = progress
+            let mut unread_count = 0;
+            while let Some(account_number) = progress
                 .changed_accounts
                 .get(progress.next_index.fetch_add(1, Relaxed))
             {
-                unread += usize::from(!load.read_changed(&mut client, *number, &progress).await);
+                unread_count += usize::from(
+                    !load
+                        .read_changed(&mut client, *account_number, &progress)
+                        .await,
+                );
             }
-            unread
+            unread_count
         });
     }
-    let unread = join_readers(readers, || {
-        on_progress(progress.next_index.load(Relaxed).min(count), count)
+    let unread_count = join_readers(readers, || {
+        on_progress(
+            progress.next_index.load(Relaxed).min(account_count),
+            account_count,
+        )
     })
     .await?;
-    Ok((unread > 0).then(|| format!("the accounts of {unread} of {count} numbers")))
+    Ok((unread_count > 0)
+        .then(|| format!("the accounts of {unread_count} of {account_count} numbers")))
 }
 
 impl<C: Caller> Load<C> {
@@ -131,14 +139,14 @@ impl<C: Caller> Load<C> {
     async fn read_changed(
         &self,
         client: &mut LoadClient,
-        number: u64,
+        account_number: u64,
         progress: &ReadProgress,
     ) -> bool {
         let started_at = self.now();
         let mut failed_while_available = false;
         loop {
             let attempted_at = self.now();
-            let request = client.read(number);
+            let request = client.read(account_number);
             let affected_shards = self.groups.proven(0, &request);
             let mut shards: Vec<_> = affected_shards
                 .iter()
@@ -183,11 +191,11 @@ impl<C: Caller> Load<C> {
     /// Reads accounts, and records that for the checker only.
     async fn read(&self, client: &mut LoadClient, request: &Question) -> Outcome {
         let group = self.groups.of(client.number, None);
-        let (started, body) = (self.now(), request.body.clone());
+        let (started_at, body) = (self.now(), request.body.clone());
         let (outcome, response) = self
-            .request_once(client, started, group, client.sequence(), body)
+            .request_once(client, started_at, group, client.sequence(), body)
             .await;
-        let times = (started, self.now());
+        let times = (started_at, self.now());
         self.records
             .transacted(client.number, request, times, outcome, response.as_ref());
         outcome

@@ -40,8 +40,8 @@ impl Backlog {
     }
 
     /// Whether one more operation may wait.
-    fn has_room(&self, waiting: usize) -> bool {
-        let has_room = waiting < self.capacity;
+    fn has_room(&self, waiting_operations: usize) -> bool {
+        let has_room = waiting_operations < self.capacity;
         if !has_room {
             self.is_exceeded.store(true, Relaxed);
         }

@@ -55,12 +55,12 @@ impl Participants {
     #[must_use]
     pub fn delta(self, node: NodeId, account: u64) -> Option<i64> {
         let nodes = u64::from(self.nodes);
-        let first = if self.count == self.nodes {
+        let first_node_index = if self.count == self.nodes {
             0
         } else {
             account % nodes
         };
-        match (u64::from(node.0) + nodes - 1 - first) % nodes {
+        match (u64::from(node.0) + nodes - 1 - first_node_index) % nodes {
             // A single participant has no payee, but must still write.
             0 if self.count > 1 => Some(1 - i64::from(self.count)),
             position => (position < u64::from(self.count)).then_some(1),

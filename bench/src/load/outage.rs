@@ -112,7 +112,7 @@ impl GroupActivity {
     }
 
     /// Extends the outage by a client's operation that was pending when the outage seemed to end.
-    fn record_client_wait(&mut self, started: Duration, ended_at: Duration, is_done: bool) {
+    fn record_client_wait(&mut self, started_at: Duration, ended_at: Duration, is_done: bool) {
         if self.clients_resumed && is_done {
             // Threads may report their operations out of order.
             self.clients_waited_until = self.clients_waited_until.min(Some(ended_at));
@@ -123,7 +123,7 @@ impl GroupActivity {
         else {
             return;
         };
-        if started <= until + MAX_CONTINUOUS_WAIT_GAP {
+        if started_at <= until + MAX_CONTINUOUS_WAIT_GAP {
             self.clients_waited_until = Some(until.max(ended_at));
         }
         self.clients_resumed = is_done;
@@ -136,27 +136,32 @@ impl GroupActivity {
         );
     }
 
-    fn record_failure(&mut self, started: Duration, ended_at: Duration) {
-        self.last_failed_start = self.last_failed_start.max(Some(started));
+    fn record_failure(&mut self, started_at: Duration, ended_at: Duration) {
+        self.last_failed_start = self.last_failed_start.max(Some(started_at));
         self.last_failed_end = self.last_failed_end.max(Some(ended_at));
         self.first_failed_start = Some(
             self.first_failed_start
-                .map_or(started, |failed_start| failed_start.min(started)),
+                .map_or(started_at, |failed_start| failed_start.min(started_at)),
         );
     }
 
-    fn record_success(&mut self, fault: FaultTimes, started: Duration, ended_at: Duration) {
-        if fault
+    fn record_success(
+        &mut self,
+        fault_times: FaultTimes,
+        started_at: Duration,
+        ended_at: Duration,
+    ) {
+        if fault_times
             .injected_at
-            .is_some_and(|injected_at| started >= injected_at)
+            .is_some_and(|injected_at| started_at >= injected_at)
         {
             self.record_recovery(ended_at);
         }
-        let Some(armed_at) = fault.armed_at else {
+        let Some(armed_at) = fault_times.armed_at else {
             return;
         };
         // After service has resumed, further gaps belong to the next fault.
-        let until = match (fault.next_fault_at, self.recovered_at) {
+        let until = match (fault_times.next_fault_at, self.recovered_at) {
             (Some(next_fault_at), Some(recovered_at)) => {
                 ended_at.min(next_fault_at.max(recovered_at))
             }
@@ -173,7 +178,7 @@ impl GroupActivity {
         let first_request_at = self
             .first_failed_start
             .take()
-            .map_or(started, |failed_start| failed_start.min(started));
+            .map_or(started_at, |failed_start| failed_start.min(started_at));
         for gap in &self.candidate_gaps {
             let since = gap.since.max(first_request_at);
             let duration = (gap.since + gap.lasted).saturating_sub(since);
@@ -225,7 +230,7 @@ impl FaultObservations {
         &mut self,
         traffic: Traffic,
         group: usize,
-        (started, ended_at): (Duration, Duration),
+        (started_at, ended_at): (Duration, Duration),
         is_done: bool,
     ) {
         let (mut times, writes_recovered_at) = (self.times, self.writes[group].recovered_at);
@@ -239,10 +244,10 @@ impl FaultObservations {
             activity.record_recovery(writes_recovered_at);
         }
         match is_done {
-            true => activity.record_success(times, started, ended_at),
-            false => activity.record_failure(started, ended_at),
+            true => activity.record_success(times, started_at, ended_at),
+            false => activity.record_failure(started_at, ended_at),
         }
-        activity.record_client_wait(started, ended_at, is_done);
+        activity.record_client_wait(started_at, ended_at, is_done);
     }
 
     /// The outage of one group, which committed a write again at `writes_recovered_at`. `None` if it still
@@ -335,19 +340,19 @@ impl Outages {
 
     /// Records the start of a fault with delayed effect. Call [`struck`](Self::struck) once it has
     /// taken effect.
-    pub fn begins(&self, fault: usize, now: Duration) {
-        let mut outages = self.lock();
-        mark_next_fault(&mut outages, now);
-        outages[fault].times.armed_at = Some(now);
+    pub fn begins(&self, fault_index: usize, now: Duration) {
+        let mut observations = self.lock();
+        mark_next_fault(&mut observations, now);
+        observations[fault_index].times.armed_at = Some(now);
     }
 
     /// A fault has taken effect.
-    pub fn struck(&self, fault: usize, now: Duration) {
-        let mut outages = self.lock();
-        if outages[fault].times.armed_at.is_none() {
-            mark_next_fault(&mut outages, now);
+    pub fn struck(&self, fault_index: usize, now: Duration) {
+        let mut observations = self.lock();
+        if observations[fault_index].times.armed_at.is_none() {
+            mark_next_fault(&mut observations, now);
         }
-        outages[fault].times.injected_at = Some(now);
+        observations[fault_index].times.injected_at = Some(now);
     }
 
     /// Records the start and the end of a measured client's operation.
@@ -358,85 +363,88 @@ impl Outages {
         times: (Duration, Duration),
         is_done: bool,
     ) {
-        for fault in self.lock().iter_mut() {
-            fault.record(Traffic::new(None, traffic.kind), group, times, is_done);
+        for observations in self.lock().iter_mut() {
+            observations.record(Traffic::new(None, traffic.kind), group, times, is_done);
             if traffic.site.is_some() {
-                fault.record(traffic, group, times, is_done);
+                observations.record(traffic, group, times, is_done);
             }
         }
     }
 
     /// A group has completed a write of a measured client.
-    pub fn done(&self, group: usize, started: Duration, ended_at: Duration) {
-        self.record(Traffic::WRITES, group, (started, ended_at), true);
+    pub fn done(&self, group: usize, started_at: Duration, ended_at: Duration) {
+        self.record(Traffic::WRITES, group, (started_at, ended_at), true);
     }
 
     /// A group has completed a probe.
-    pub fn probed(&self, group: usize, started: Duration, ended_at: Duration) {
+    pub fn probed(&self, group: usize, started_at: Duration, ended_at: Duration) {
         for observations in self.lock().iter_mut() {
-            observations.writes[group].record_success(observations.times, started, ended_at);
+            observations.writes[group].record_success(observations.times, started_at, ended_at);
         }
     }
 
     /// Records that a client gave up a write, or that a coordinator aborted it because other
     /// nodes did not respond.
-    pub fn undone(&self, group: usize, started: Duration, ended_at: Duration) {
-        self.record(Traffic::WRITES, group, (started, ended_at), false);
+    pub fn undone(&self, group: usize, started_at: Duration, ended_at: Duration) {
+        self.record(Traffic::WRITES, group, (started_at, ended_at), false);
     }
 
     /// The groups that have not served since a fault.
-    pub fn waiting(&self, fault: usize) -> Vec<usize> {
-        let outages = self.lock();
-        let groups = outages[fault].writes.iter().enumerate();
-        let waiting = groups.filter(|(_, activity)| activity.recovered_at.is_none());
-        waiting.map(|(group, _)| group).collect()
+    pub fn waiting(&self, fault_index: usize) -> Vec<usize> {
+        let observations = self.lock();
+        let groups = observations[fault_index].writes.iter().enumerate();
+        let waiting_groups = groups.filter(|(_, activity)| activity.recovered_at.is_none());
+        waiting_groups.map(|(group, _)| group).collect()
     }
 
     /// Whether service has come back since a fault.
-    pub fn is_back(&self, fault: usize) -> bool {
-        let outages = self.lock();
-        let mut groups = outages[fault].writes.iter();
+    pub fn is_back(&self, fault_index: usize) -> bool {
+        let observations = self.lock();
+        let mut groups = observations[fault_index].writes.iter();
         groups.all(|activity| activity.recovered_at.is_some())
     }
 
     /// The longer of the outages of writes and reads that a fault caused; `None` if either had not
     /// ended by the end of the run.
-    pub fn away(&self, fault: usize) -> Option<Away> {
-        let fault = &self.lock()[fault];
-        let writes = fault.outage(Traffic::WRITES)?;
-        match fault.groups(Traffic::READS) {
-            Some(_) => Some(longer_outage(fault.outage(Traffic::READS)?, writes)),
-            None => Some(writes),
+    pub fn away(&self, fault_index: usize) -> Option<Away> {
+        let observations = &self.lock()[fault_index];
+        let write_outage = observations.outage(Traffic::WRITES)?;
+        match observations.groups(Traffic::READS) {
+            Some(_) => Some(longer_outage(
+                observations.outage(Traffic::READS)?,
+                write_outage,
+            )),
+            None => Some(write_outage),
         }
     }
 
     /// Whether the fault took effect, and the clients sent such operations.
-    pub fn is_measured(&self, fault: usize, traffic: Traffic) -> bool {
-        let fault = &self.lock()[fault];
-        fault.times.injected_at.is_some()
+    pub fn is_measured(&self, fault_index: usize, traffic: Traffic) -> bool {
+        let observations = &self.lock()[fault_index];
+        observations.times.injected_at.is_some()
             && match traffic {
-                Traffic::WRITES => fault.has_client_writes,
-                _ => fault.groups(traffic).is_some(),
+                Traffic::WRITES => observations.has_client_writes,
+                _ => observations.groups(traffic).is_some(),
             }
     }
 
     /// The outage of some of the operations; `None` if it had not ended by the end of the run, or
     /// was not [measured](Self::is_measured).
-    pub fn of_traffic(&self, fault: usize, traffic: Traffic) -> Option<Away> {
-        let fault = &self.lock()[fault];
-        let gap = fault.outage(traffic)?;
+    pub fn of_traffic(&self, fault_index: usize, traffic: Traffic) -> Option<Away> {
+        let observations = &self.lock()[fault_index];
+        let gap = observations.outage(traffic)?;
         // If no operation of this kind was waiting, the clients of a closed loop may all have been
         // waiting with the other kind. Their outage then lasted beyond the nodes' recovery.
         let other_kind = match traffic.kind {
             Kind::Read => Kind::Write,
             Kind::Write => Kind::Read,
         };
-        let other_outage = fault.outage(Traffic {
+        let other_outage = observations.outage(Traffic {
             kind: other_kind,
             ..traffic
         });
-        let mut groups = fault.groups(traffic)?.iter();
-        let had_no_waiting_client = fault.times.armed_at.is_none()
+        let mut groups = observations.groups(traffic)?.iter();
+        let had_no_waiting_client = observations.times.armed_at.is_none()
             && groups.all(|group| group.clients_waited_until.is_none());
         Some(
             other_outage
@@ -447,8 +455,8 @@ impl Outages {
 
     /// The time from a fault until every group had committed a new write. `None` if one never did,
     /// and for a fault with delayed effect.
-    pub fn nodes_recovered(&self, fault: usize) -> Option<Duration> {
-        let FaultObservations { times, writes, .. } = &self.lock()[fault];
+    pub fn nodes_recovered(&self, fault_index: usize) -> Option<Duration> {
+        let FaultObservations { times, writes, .. } = &self.lock()[fault_index];
         let injected_at = times.injected_at.filter(|_| times.armed_at.is_none())?;
         let recovered_at = writes.iter().try_fold(injected_at, |last, group| {
             Some(last.max(group.recovered_at?))
@@ -457,16 +465,16 @@ impl Outages {
     }
 
     /// How long after a fault the nodes served again, if the measured clients took noticeably longer.
-    pub fn served_earlier(&self, fault: usize) -> Option<Duration> {
-        let recovery_time = self.nodes_recovered(fault)?;
-        (recovery_time + MAX_CONTINUOUS_WAIT_GAP < self.away(fault)?.lasted)
+    pub fn served_earlier(&self, fault_index: usize) -> Option<Duration> {
+        let recovery_time = self.nodes_recovered(fault_index)?;
+        (recovery_time + MAX_CONTINUOUS_WAIT_GAP < self.away(fault_index)?.lasted)
             .then_some(recovery_time)
     }
 }
 
 /// Records the start of a new fault as the `next_fault_at` of all earlier ones.
-fn mark_next_fault(outages: &mut [FaultObservations], now: Duration) {
-    let fault_times = outages
+fn mark_next_fault(all_observations: &mut [FaultObservations], now: Duration) {
+    let fault_times = all_observations
         .iter_mut()
         .map(|observations| &mut observations.times);
     for earlier in fault_times.filter(|fault_times| fault_times.injected_at.is_some()) {
@@ -482,8 +490,8 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    fn outage_duration(outages: &Outages, fault: usize) -> Option<Duration> {
-        outages.away(fault).map(|gap| gap.lasted)
+    fn outage_duration(outages: &Outages, fault_index: usize) -> Option<Duration> {
+        outages.away(fault_index).map(|gap| gap.lasted)
     }
 
     #[test]
@@ -622,22 +630,22 @@ mod tests {
     #[test]
     fn a_lease_read_ends_no_outage() {
         let outages = Outages::new(1, 1);
-        let read = |started, ended_at, is_done| {
-            outages.record(Traffic::READS, 0, (ms(started), ms(ended_at)), is_done)
+        let record_read = |started_at, ended_at, is_done| {
+            outages.record(Traffic::READS, 0, (ms(started_at), ms(ended_at)), is_done)
         };
-        let reads = || outages.of_traffic(0, Traffic::READS).map(|gap| gap.lasted);
+        let read_outage = || outages.of_traffic(0, Traffic::READS).map(|gap| gap.lasted);
         outages.struck(0, ms(100));
-        read(110, 111, true);
+        record_read(110, 111, true);
         assert!(!outages.is_back(0) && !outages.is_measured(0, Traffic::WRITES));
         // The lease has expired.
-        read(900, 1_900, false);
-        assert_eq!((outage_duration(&outages, 0), reads()), (None, None));
+        record_read(900, 1_900, false);
+        assert_eq!((outage_duration(&outages, 0), read_outage()), (None, None));
         outages.done(0, ms(2_000), ms(2_100));
-        read(1_900, 2_100, true);
+        record_read(1_900, 2_100, true);
         // A later stall has another cause.
-        read(2_200, 9_000, true);
+        record_read(2_200, 9_000, true);
         assert_eq!(
-            (outage_duration(&outages, 0), reads()),
+            (outage_duration(&outages, 0), read_outage()),
             (Some(ms(2_000)), Some(ms(1_200)))
         );
     }
@@ -647,13 +655,13 @@ mod tests {
         let outages = Outages::new(1, 1);
         let sites = [0, 1, 2].map(|site| Traffic::new(Some(site), Kind::Write));
         outages.struck(0, ms(100));
-        for (site, started, ended_at, is_done) in [
+        for (site, started_at, ended_at, is_done) in [
             (0, 101, 115, true),
             (1, 99, 320, false),
             (1, 320, 350, true),
             (2, 99, 1_099, false),
         ] {
-            outages.record(sites[site], 0, (ms(started), ms(ended_at)), is_done);
+            outages.record(sites[site], 0, (ms(started_at), ms(ended_at)), is_done);
         }
         let site_outages = sites.map(|site| outages.of_traffic(0, site).map(|gap| gap.lasted));
         assert_eq!(site_outages, [Some(ms(15)), Some(ms(250)), None]);
@@ -668,7 +676,7 @@ mod tests {
         outages.probed(0, ms(101), ms(115));
         outages.record(Traffic::READS, 0, (ms(99), ms(350)), true);
         outages.done(0, ms(350), ms(360));
-        let writes = outages.of_traffic(0, Traffic::WRITES);
-        assert_eq!(writes.map(|away| away.lasted), Some(ms(250)));
+        let write_outage = outages.of_traffic(0, Traffic::WRITES);
+        assert_eq!(write_outage.map(|away| away.lasted), Some(ms(250)));
     }
 }

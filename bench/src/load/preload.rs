@@ -21,8 +21,8 @@ use tokio::{
 const BYTES_IN_FLIGHT: usize = 1 << 20;
 
 /// How many values of this size may be in flight.
-pub(super) fn max_in_flight(payload: usize) -> usize {
-    (BYTES_IN_FLIGHT / payload.max(1)).max(1)
+pub(super) fn max_in_flight(payload_bytes: usize) -> usize {
+    (BYTES_IN_FLIGHT / payload_bytes.max(1)).max(1)
 }
 
 /// Timeout of one write. It is long because a disk may be busy, and a repeated write would make it
@@ -42,9 +42,9 @@ const PRELOAD_TIMEOUT: Duration = Duration::from_secs(180);
 const RATE_CHECK_DELAY: Duration = Duration::from_secs(20);
 
 /// Whether the current rate, which may still rise, would write fewer than half of the keys in time.
-fn is_far_too_slow(written: u64, keys: u64, elapsed: Duration) -> bool {
-    let expected = keys as f64 * elapsed.as_secs_f64() / PRELOAD_TIMEOUT.as_secs_f64();
-    elapsed >= RATE_CHECK_DELAY && (written as f64) < expected / 2.0
+fn is_far_too_slow(written_keys: u64, total_keys: u64, elapsed: Duration) -> bool {
+    let expected_keys = total_keys as f64 * elapsed.as_secs_f64() / PRELOAD_TIMEOUT.as_secs_f64();
+    elapsed >= RATE_CHECK_DELAY && (written_keys as f64) < expected_keys / 2.0
 }
 
 /// Whether keys have to be written first. Runs without reads do not need them, and plain transfers read nothing.
@@ -76,22 +76,22 @@ pub async fn fill<C: Caller>(
     load: &Arc<Load<C>>,
     mut on_progress: impl FnMut(u64),
 ) -> anyhow::Result<()> {
-    let keys = load.workload.keys;
+    let total_keys = load.workload.keys;
     let writer_count = max_in_flight(load.workload.payload).min(CLIENTS_MAX);
-    let writer_count = writer_count.min(keys as usize) as u32;
-    let (next_key, written) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+    let writer_count = writer_count.min(total_keys as usize) as u32;
+    let (next_key, written_keys) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let mut writers = JoinSet::new();
     for number in 0..writer_count {
         // Use client numbers that no measured client has, so that values stay unique.
         let mut client = load.client(u32::MAX - 2 - number)?;
         client.timeout = Some(WRITE_TIMEOUT);
         let (load, next_key) = (Arc::clone(load), Arc::clone(&next_key));
-        let written = Arc::clone(&written);
+        let written_keys = Arc::clone(&written_keys);
         writers.spawn(async move {
             load.open(&mut client).await;
             loop {
                 let key = next_key.fetch_add(1, Relaxed);
-                if key >= keys {
+                if key >= total_keys {
                     return Ok(());
                 }
                 while load.preload_key(&mut client, key).await != Outcome::Done {
@@ -99,7 +99,7 @@ pub async fn fill<C: Caller>(
                         return Err(payload_rejected_error(load.workload.payload, reason));
                     }
                 }
-                written.fetch_add(1, Relaxed);
+                written_keys.fetch_add(1, Relaxed);
             }
         });
     }
@@ -108,12 +108,12 @@ pub async fn fill<C: Caller>(
         (interval(PROGRESS_INTERVAL), 0, started_at);
     loop {
         tokio::select! {
-            ended = writers.join_next() => match ended {
+            writer_result = writers.join_next() => match writer_result {
                 None => break,
-                Some(ended) => ended??,
+                Some(writer_result) => writer_result??,
             },
             _ = ticker.tick() => {
-                let written_count = written.load(Relaxed);
+                let written_count = written_keys.load(Relaxed);
                 if written_count > last_written_count {
                     (last_written_count, last_progress_at) = (written_count, Instant::now());
                 }
@@ -121,11 +121,11 @@ pub async fn fill<C: Caller>(
                 let elapsed = started_at.elapsed();
                 if last_progress_at.elapsed() > STALL_TIMEOUT
                     || elapsed > PRELOAD_TIMEOUT
-                    || is_far_too_slow(written_count, keys, elapsed)
+                    || is_far_too_slow(written_count, total_keys, elapsed)
                 {
-                    let total_mib = keys.saturating_mul(load.workload.payload as u64) >> 20;
+                    let total_mib = total_keys.saturating_mul(load.workload.payload as u64) >> 20;
                     bail!(
-                        "the keys for reads could not be preloaded: {written_count} of {keys} after {} s, \
+                        "the keys for reads could not be preloaded: {written_count} of {total_keys} after {} s, \
                          and {} s is the limit; all would be {total_mib} MiB per node, so use fewer \
                          --keys or a smaller --payload",
                         elapsed.as_secs(),
@@ -143,9 +143,9 @@ impl<C: Caller> Load<C> {
     async fn preload_key(&self, client: &mut LoadClient, key: u64) -> Outcome {
         let request = client.write_to(key);
         let group = self.groups.of(client.number, request.operation.as_ref());
-        let (started, body) = (self.now(), request.body.clone());
+        let (started_at, body) = (self.now(), request.body.clone());
         let (outcome, response) = self
-            .request_once(client, started, group, client.sequence(), body)
+            .request_once(client, started_at, group, client.sequence(), body)
             .await;
         // The run's clock starts after the preload.
         let times = (Duration::ZERO, Duration::ZERO);
@@ -163,8 +163,8 @@ impl<C: Caller> Load<C> {
 }
 
 /// The error for operations that the nodes always reject.
-fn payload_rejected_error(payload: usize, reason: &str) -> anyhow::Error {
+fn payload_rejected_error(payload_bytes: usize, reason: &str) -> anyhow::Error {
     anyhow!(
-        "operations with values of {payload} bytes are rejected: {reason}; use a smaller --payload"
+        "operations with values of {payload_bytes} bytes are rejected: {reason}; use a smaller --payload"
     )
 }

@@ -17,15 +17,15 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_CONCURRENT_PARTITIONS: usize = 8;
 
 /// Probes until service is back or the measured time is over.
-pub async fn probe<C: Caller>(load: Arc<Load<C>>, fault: usize) {
+pub async fn probe<C: Caller>(load: Arc<Load<C>>, fault_index: usize) {
     let mut probes = JoinSet::new();
     let mut round = 0;
-    while !load.outages.is_back(fault) && load.now() < load.window.end() {
+    while !load.outages.is_back(fault_index) && load.now() < load.window.end() {
         let node = NodeId(round % load.groups.nodes() + 1);
         // Every node is tried before the next groups have their turn.
         let rotation = usize::from(round / load.groups.nodes()) * MAX_CONCURRENT_PARTITIONS;
         round = round.wrapping_add(1);
-        let unavailable_partitions = load.outages.waiting(fault);
+        let unavailable_partitions = load.outages.waiting(fault_index);
         let offset = rotation % unavailable_partitions.len().max(1);
         let rotated_partitions = unavailable_partitions.iter().cycle().skip(offset);
         for partition in rotated_partitions
@@ -34,7 +34,7 @@ pub async fn probe<C: Caller>(load: Arc<Load<C>>, fault: usize) {
         {
             let load = Arc::clone(&load);
             probes.spawn(async move {
-                let started = load.now();
+                let started_at = load.now();
                 let group = load.groups.serving(partition);
                 let replica = Replica {
                     group,
@@ -44,7 +44,7 @@ pub async fn probe<C: Caller>(load: Arc<Load<C>>, fault: usize) {
                 // A short timeout of the clients must not hide that the nodes have recovered.
                 let timeout = load.window.timeout.max(2 * SERVE_TIMEOUT + load.slack);
                 if probe_once(&load, replica, partition, timeout).await {
-                    load.outages.probed(partition, started, load.now());
+                    load.outages.probed(partition, started_at, load.now());
                 }
             });
         }

@@ -126,22 +126,28 @@ impl ClientRecords {
 
     fn end(
         &mut self,
-        pending: Begun,
+        operation: Begun,
         ended_at: Duration,
         outcome: Outcome,
         result: Option<kv::Outcome>,
     ) {
         let sample = Sample {
-            intended: pending.intended,
-            started: pending.started,
+            intended: operation.intended,
+            started: operation.started,
             ended: ended_at,
-            kind: pending.kind,
+            kind: operation.kind,
             outcome,
         };
         let is_empty = is_empty_read(result.as_ref());
-        self.record(pending.client, Event::Ended { sample, is_empty });
-        let times = (pending.started, ended_at);
-        self.record_in_history(pending.client, pending.operation, times, outcome, result);
+        self.record(operation.client, Event::Ended { sample, is_empty });
+        let times = (operation.started, ended_at);
+        self.record_in_history(
+            operation.client,
+            operation.operation,
+            times,
+            outcome,
+            result,
+        );
     }
 
     /// Records an event for the figures.
@@ -173,14 +179,14 @@ impl ClientRecords {
         &mut self,
         client: u32,
         operation: Option<kv::Operation>,
-        (started, ended_at): (Duration, Duration),
+        (started_at, ended_at): (Duration, Duration),
         outcome: Outcome,
         result: Option<kv::Outcome>,
     ) {
         let (Some(history), Some(operation)) = (&mut self.history, operation) else {
             return;
         };
-        let (returned, outcome) = match outcome {
+        let (returned_at, outcome) = match outcome {
             // Certainly not executed, so it is not part of the history.
             Outcome::Failed | Outcome::Aborted => return,
             Outcome::Done => (Some(to_checker_time(ended_at)), result.map(shorten_result)),
@@ -188,8 +194,8 @@ impl ClientRecords {
         };
         history.push(Entry {
             client,
-            invoked: to_checker_time(started),
-            returned,
+            invoked: to_checker_time(started_at),
+            returned: returned_at,
             operation: shorten_operation(operation),
             outcome,
         });
@@ -277,13 +283,13 @@ impl RecordShards {
     /// Records the end of an operation. `result` is its response, if it completed.
     pub fn end(
         &self,
-        pending: Begun,
+        operation: Begun,
         ended_at: Duration,
         outcome: Outcome,
         result: Option<kv::Outcome>,
     ) {
-        self.shard(pending.client)
-            .end(pending, ended_at, outcome, result);
+        self.shard(operation.client)
+            .end(operation, ended_at, outcome, result);
     }
 
     /// Records a preload write or a final read, for the checker only.
@@ -314,14 +320,14 @@ impl RecordShards {
         &self,
         client: u32,
         request: &Question,
-        (started, ended_at): (Duration, Duration),
+        (started_at, ended_at): (Duration, Duration),
         outcome: Outcome,
         response: Option<&Answer>,
     ) {
         let Some(transaction) = request.transaction.filter(|_| self.records_history) else {
             return;
         };
-        let times = (to_checker_time(started), to_checker_time(ended_at));
+        let times = (to_checker_time(started_at), to_checker_time(ended_at));
         if let Some(entry) = transaction.entry(times, outcome, response) {
             self.shard(client)
                 .transactions
@@ -332,29 +338,29 @@ impl RecordShards {
 
     /// All keys that may have been written.
     pub fn written(&self) -> BTreeSet<Bytes> {
-        let mut written = BTreeSet::new();
+        let mut written_keys = BTreeSet::new();
         for records in &self.shards {
             let records = records.lock().unwrap_or_else(PoisonError::into_inner);
             for entry in records.history.iter().flatten() {
                 if let kv::Operation::Put { key, .. } = &entry.operation
-                    && !written.contains(key)
+                    && !written_keys.contains(key)
                 {
-                    written.insert(key.clone());
+                    written_keys.insert(key.clone());
                 }
             }
         }
-        written
+        written_keys
     }
 
     /// The numbers of all accounts that transactions may have changed.
     pub fn changed(&self) -> BTreeSet<u64> {
-        let mut changed = BTreeSet::new();
+        let mut changed_accounts = BTreeSet::new();
         for records in &self.shards {
             let records = records.lock().unwrap_or_else(PoisonError::into_inner);
             let entries = records.transactions.iter().flatten();
-            changed.extend(entries.filter_map(store::changed_account_number));
+            changed_accounts.extend(entries.filter_map(store::changed_account_number));
         }
-        changed
+        changed_accounts
     }
 
     /// Whether any transaction has read a value.

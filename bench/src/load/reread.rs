@@ -52,7 +52,7 @@ pub async fn read_written<C: Caller>(
     mut on_progress: impl FnMut(usize, usize),
 ) -> anyhow::Result<Option<String>> {
     let keys: Vec<_> = load.records.written().into_iter().collect();
-    let count = keys.len();
+    let key_count = keys.len();
     let progress = Arc::new(ReadProgress {
         keys,
         next_index: AtomicUsize::new(0),
@@ -64,7 +64,7 @@ pub async fn read_written<C: Caller>(
     // would all queue until they time out.
     let concurrency = load.clients.max(MIN_READERS) as usize;
     let concurrency = concurrency.min(max_in_flight(load.workload.payload));
-    for reader in 0..concurrency.min(count) {
+    for reader in 0..concurrency.min(key_count) {
         let mut client = load.client(FIRST_READER_NUMBER - reader as u32)?;
         let attempt_timeout = load.slack
             + if client.keeps_session() {
@@ -75,18 +75,18 @@ pub async fn read_written<C: Caller>(
         client.timeout = Some(attempt_timeout.max(load.window.timeout));
         let (load, progress) = (Arc::clone(load), Arc::clone(&progress));
         readers.spawn(async move {
-            let mut unread = 0;
+            let mut unread_count = 0;
             while let Some(key) = progress.keys.get(progress.next_index.fetch_add(1, Relaxed)) {
-                unread += usize::from(!load.reread(&mut client, key, &progress).await);
+                unread_count += usize::from(!load.reread(&mut client, key, &progress).await);
             }
-            unread
+            unread_count
         });
     }
-    let unread = join_readers(readers, || {
-        on_progress(progress.next_index.load(Relaxed).min(count), count)
+    let unread_count = join_readers(readers, || {
+        on_progress(progress.next_index.load(Relaxed).min(key_count), key_count)
     })
     .await?;
-    Ok((unread > 0).then(|| format!("{unread} of {count} keys")))
+    Ok((unread_count > 0).then(|| format!("{unread_count} of {key_count} keys")))
 }
 
 /// Sums the readers' counts of unread keys, and calls `on_progress` periodically.
@@ -94,12 +94,12 @@ pub(super) async fn join_readers(
     mut readers: JoinSet<usize>,
     mut on_progress: impl FnMut(),
 ) -> anyhow::Result<usize> {
-    let (mut ticker, mut unread) = (interval(PROGRESS_INTERVAL), 0);
+    let (mut ticker, mut unread_count) = (interval(PROGRESS_INTERVAL), 0);
     loop {
         tokio::select! {
-            ended = readers.join_next() => match ended {
-                None => return Ok(unread),
-                Some(ended) => unread += ended?,
+            reader_result = readers.join_next() => match reader_result {
+                None => return Ok(unread_count),
+                Some(reader_result) => unread_count += reader_result?,
             },
             _ = ticker.tick() => on_progress(),
         }
@@ -116,17 +116,17 @@ impl<C: Caller> Load<C> {
             if progress.group_timed_out[group].load(Relaxed) {
                 return false;
             }
-            let started = self.now();
-            if started >= deadline {
+            let started_at = self.now();
+            if started_at >= deadline {
                 progress.group_timed_out[group].store(true, Relaxed);
                 return false;
             }
             let (outcome, response) = self
-                .request_once(client, started, group, client.sequence(), request.body)
+                .request_once(client, started_at, group, client.sequence(), request.body)
                 .await;
             if outcome == Outcome::Done {
                 let result = response.as_ref().and_then(crate::app::kv::result);
-                let times = (started, self.now());
+                let times = (started_at, self.now());
                 self.records
                     .remember(client.number, request.operation, times, outcome, result);
                 return true;

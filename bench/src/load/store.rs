@@ -91,15 +91,15 @@ pub(super) fn probe(shard: usize, shards: u16) -> Bytes {
     encode(&Operation::Transact { steps: vec![step] })
 }
 
-fn key(number: u64, bank: u16) -> Bytes {
-    [&number.to_be_bytes()[..], &bank.to_be_bytes()]
+fn key(account_number: u64, bank: u16) -> Bytes {
+    [&account_number.to_be_bytes()[..], &bank.to_be_bytes()]
         .concat()
         .into()
 }
 
 /// A key on this shard that is not an account.
-fn non_account_key_on_shard(shard: usize, number: u64, shards: u16) -> Bytes {
-    let keys = (BANKS_MAX as u16..).map(|extra| key(number, extra));
+fn non_account_key_on_shard(shard: usize, account_number: u64, shards: u16) -> Bytes {
+    let keys = (BANKS_MAX as u16..).map(|extra| key(account_number, extra));
     let mut shard_keys = keys.filter(|key| shard_index(key, shards) == shard);
     shard_keys.next().expect("a hash reaches every shard")
 }
@@ -172,12 +172,12 @@ fn decode_account_lists(response: &Answer) -> Option<Vec<Vec<u64>>> {
     let Ok(store::Outcome::Values { items }) = store::Outcome::decode(body.clone()) else {
         return None;
     };
-    let list = |item: &store::Item| {
+    let decode_list = |item: &store::Item| {
         let value = item.value.as_deref().unwrap_or_default();
         let (elements, _) = value.as_chunks::<8>();
         elements.iter().map(|e| u64::from_le_bytes(*e)).collect()
     };
-    Some(items.iter().map(list).collect())
+    Some(items.iter().map(decode_list).collect())
 }
 
 #[cfg(test)]
@@ -222,10 +222,10 @@ mod tests {
         let times = (Time::from_nanos(1), Time::from_nanos(2));
         let (change, _) = ACCOUNTS.append_transaction(7, Bytes::new());
         let (read, _) = ACCOUNTS.read_transaction(8);
-        let unknown = change.entry(times, Outcome::Timeout, None);
-        let unknown = unknown.expect("it may have taken effect");
+        let timed_out_entry = change.entry(times, Outcome::Timeout, None);
+        let timed_out_entry = timed_out_entry.expect("it may have taken effect");
         assert_eq!(
-            (unknown.returned, &unknown.appended[..]),
+            (timed_out_entry.returned, &timed_out_entry.appended[..]),
             (None, &[160, 161, 162][..])
         );
         assert_eq!(change.entry(times, Outcome::Aborted, None), None);

@@ -111,14 +111,15 @@ impl Breakdown {
     /// The longest part of the measured time in which no operation completed, to a millisecond.
     #[must_use]
     pub fn longest_stall(&self) -> Duration {
-        let end = self.window.measured.as_millis() as usize;
-        let active = (0..end).filter(|ms| self.active_ms[ms / 64] & (1 << (ms % 64)) != 0);
-        let (mut longest, mut previous) = (0, 0);
-        for ms in active.chain([end]) {
-            longest = longest.max(ms - previous);
-            previous = ms;
+        let end_ms = self.window.measured.as_millis() as usize;
+        let active_times_ms =
+            (0..end_ms).filter(|ms| self.active_ms[ms / 64] & (1 << (ms % 64)) != 0);
+        let (mut longest_ms, mut previous_ms) = (0, 0);
+        for ms in active_times_ms.chain([end_ms]) {
+            longest_ms = longest_ms.max(ms - previous_ms);
+            previous_ms = ms;
         }
-        Duration::from_millis(longest as u64)
+        Duration::from_millis(longest_ms as u64)
     }
 
     /// Jain's fairness index, (Σx)² / (n·Σx²), of the operations that each of `clients` clients
@@ -126,8 +127,8 @@ impl Breakdown {
     #[must_use]
     pub fn fairness(&self, clients: u32) -> Option<f64> {
         let counts = || self.completed_by_client.iter().map(|count| *count as f64);
-        let (sum, squares): (f64, f64) = (counts().sum(), counts().map(|x| x * x).sum());
-        (sum > 0.0).then(|| sum * sum / (f64::from(clients) * squares))
+        let (sum, sum_of_squares): (f64, f64) = (counts().sum(), counts().map(|x| x * x).sum());
+        (sum > 0.0).then(|| sum * sum / (f64::from(clients) * sum_of_squares))
     }
 
     /// Fills in the latencies of the sites.

@@ -12,11 +12,11 @@ const WINDOW: Window = Window {
     timeout: ms(500),
 };
 
-fn sample(intended: u64, started: u64, ended_at: u64, outcome: Outcome) -> Sample {
+fn sample(intended_ms: u64, started_ms: u64, ended_ms: u64, outcome: Outcome) -> Sample {
     Sample {
-        intended: ms(intended),
-        started: ms(started),
-        ended: ms(ended_at),
+        intended: ms(intended_ms),
+        started: ms(started_ms),
+        ended: ms(ended_ms),
         kind: Kind::Write,
         outcome,
     }

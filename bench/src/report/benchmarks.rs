@@ -109,7 +109,7 @@ fn to_cell(measurement: &Measurement) -> Option<Cell> {
     let rate = format_thousands(measurement.operations * 1e9 / measurement.nanoseconds);
     let time = micros(measurement.nanoseconds / 1e3);
     let parts: Vec<&str> = measurement.id.split('/').collect();
-    let (table, kind, row, algorithm, text) = match parts[..] {
+    let (table_index, kind_index, row, algorithm, text) = match parts[..] {
         ["in_memory", algorithm, _] => (0, 0, "writes, protocol only".to_owned(), algorithm, rate),
         ["in_process", algorithm, _] => (0, 1, "writes, with runtime".to_owned(), algorithm, rate),
         ["reads", algorithm, _] => match algorithm.strip_suffix("-lease") {
@@ -130,10 +130,10 @@ fn to_cell(measurement: &Measurement) -> Option<Cell> {
         _ => return None,
     };
     let mut label_parts = vec![row.clone()];
-    let mut numbers = Vec::new();
+    let mut parameter_values = Vec::new();
     for parameter in parts[2].split('_') {
         let (name, value) = parameter.split_at(parameter.find(|c: char| c.is_ascii_digit())?);
-        numbers.push((value.parse::<f64>().ok()? * 1e3) as u64);
+        parameter_values.push((value.parse::<f64>().ok()? * 1e3) as u64);
         label_parts.push(match name {
             "n" => format!("{value} nodes"),
             "w" => format!("{value} in flight"),
@@ -144,8 +144,8 @@ fn to_cell(measurement: &Measurement) -> Option<Cell> {
         });
     }
     Some(Cell {
-        table_index: table,
-        sort_key: (kind, row, numbers),
+        table_index,
+        sort_key: (kind_index, row, parameter_values),
         row_label: label_parts.join(", "),
         algorithm: algorithm.to_owned(),
         text,
@@ -205,9 +205,9 @@ mod tests {
 
     #[test]
     fn saved_results_become_three_tables_with_algorithms_side_by_side() {
-        let temporary = tempfile::tempdir().expect("a temporary directory");
-        let directory = temporary.path().join("versus");
-        let saved = [
+        let temp_dir = tempfile::tempdir().expect("a temporary directory");
+        let directory = temp_dir.path().join("versus");
+        let saved_results = [
             ("in_process/raft/n3_c1024", 1_024, 1e6),
             ("in_process/raft/n3_c64", 64, 1e6),
             ("in_process/paxos/n3_c64", 64, 2e6),
@@ -217,7 +217,7 @@ mod tests {
             ("livelock/none/p2", 1, 9e6),
             ("quic/echo", 1, 7e3),
         ];
-        for (id, elements, nanoseconds) in saved {
+        for (id, elements, nanoseconds) in saved_results {
             let result_dir = directory.join(id).join("new");
             fs::create_dir_all(&result_dir).unwrap();
             let benchmark =
@@ -246,12 +246,12 @@ mod tests {
             ]),
             "{text}"
         );
-        let duel = directory.join("livelock/none/p2");
-        let file = fs::File::open(duel.join("new/estimates.json")).unwrap();
+        let duel_dir = directory.join("livelock/none/p2");
+        let file = fs::File::open(duel_dir.join("new/estimates.json")).unwrap();
         file.set_modified(SystemTime::now() + Duration::from_secs(86_400))
             .unwrap();
         assert_eq!(
-            tables(&duel, SystemTime::now()),
+            tables(&duel_dir, SystemTime::now()),
             "",
             "saved under another clock"
         );

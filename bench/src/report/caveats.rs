@@ -57,10 +57,10 @@ impl Run {
         let warmup_operations = measured_operations / self.seconds * self.warmup_s;
         let buckets = zipf_buckets(self.keys as f64, self.zipf);
         // No cache of this size can hit more often than one that holds the most popular keys.
-        let uncached = buckets
+        let uncached_buckets = buckets
             .iter()
             .filter(|bucket| bucket.first_rank > CACHED_KEYS);
-        let miss_probability: f64 = uncached
+        let miss_probability: f64 = uncached_buckets
             .map(|bucket| bucket.keys * bucket.probability)
             .sum();
         if self.preloaded || self.read_ratio > 0.0 {

@@ -103,9 +103,9 @@ impl Style {
     }
 
     /// The style for one more series of an algorithm, given the styles in use.
-    pub(super) fn next(algorithm: &str, used: impl Iterator<Item = Self>) -> Self {
+    pub(super) fn next(algorithm: &str, used_styles: impl Iterator<Item = Self>) -> Self {
         let hue = Self::of(algorithm).hue;
-        let dash_index = used.filter(|style| style.hue == hue).count();
+        let dash_index = used_styles.filter(|style| style.hue == hue).count();
         Self { hue, dash_index }
     }
 
@@ -186,9 +186,9 @@ impl Style {
 /// A logarithmic axis for response times that starts and ends at a label. The default labels of
 /// `plotters` are powers of ten, and often none is in range.
 #[inline]
-fn latency_axis(lowest: f64, highest: f64) -> WithKeyPoints<LogCoord<f64>> {
+fn latency_axis(lowest_us: f64, highest_us: f64) -> WithKeyPoints<LogCoord<f64>> {
     // Room for the dots.
-    let (low, high) = (lowest.max(1.0) * 0.9, highest.max(1.0) * 1.1);
+    let (low, high) = (lowest_us.max(1.0) * 0.9, highest_us.max(1.0) * 1.1);
     // More labels would overlap.
     let steps: &[f64] = match high / low < 1e4 {
         true => &[1.0, 2.0, 5.0],
@@ -197,9 +197,9 @@ fn latency_axis(lowest: f64, highest: f64) -> WithKeyPoints<LogCoord<f64>> {
     let labels: Vec<f64> = (0..19)
         .flat_map(|power| steps.iter().map(move |step| step * 10_f64.powi(power)))
         .collect();
-    let first = labels.partition_point(|label| *label <= low);
-    let last = labels.partition_point(|label| *label < high);
-    let labels = &labels[first.saturating_sub(1)..=last.min(labels.len() - 1)];
+    let first_index = labels.partition_point(|label| *label <= low);
+    let last_index = labels.partition_point(|label| *label < high);
+    let labels = &labels[first_index.saturating_sub(1)..=last_index.min(labels.len() - 1)];
     let range = labels[0]..labels[labels.len() - 1];
     range.log_scale().with_key_points(labels.to_vec())
 }
@@ -238,13 +238,17 @@ pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
     let all_rates = runs.iter().flat_map(|(_, run)| rates(run));
     let runs_with_faults = || runs.iter().filter(|(_, run)| !run.faults.is_empty());
     // The bars are above the lines, below the labels of the faults.
-    let lanes = runs_with_faults().count() as f64;
-    let lane_share = OUTAGE_LANE_SHARE.min(0.45 / lanes);
-    let highest = all_rates.map(|(_, rate)| rate).reduce(f64::max)?.max(1.0);
-    let y_max = highest / (0.9 - lanes * lane_share);
+    let lane_count = runs_with_faults().count() as f64;
+    let lane_share = OUTAGE_LANE_SHARE.min(0.45 / lane_count);
+    let highest_rate = all_rates.map(|(_, rate)| rate).reduce(f64::max)?.max(1.0);
+    let y_max = highest_rate / (0.9 - lane_count * lane_share);
     let x_max = f64::from(points().map(|point| point.second).max()? + 1);
-    let seconds = |x: f64| format!("{x:.0} s");
-    let x = Axis(0.0..x_max, (x_max as usize + 1).min(LABELS_MAX), &seconds);
+    let format_seconds = |x: f64| format!("{x:.0} s");
+    let x = Axis(
+        0.0..x_max,
+        (x_max as usize + 1).min(LABELS_MAX),
+        &format_seconds,
+    );
     let y = Axis(0.0..y_max, LABELS_MAX, &format_thousands);
     let name = "Operations per second over time, with the faults";
     render_svg(name, (0, 0), x, y, |chart| {
@@ -256,8 +260,8 @@ pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
             }
             chart.draw_series(style.line(points, style.rgb().stroke_width(2)))?;
         }
-        for (number, (style, run)) in runs_with_faults().enumerate() {
-            let middle = y_max * (0.93 - (number as f64 + 0.5) * lane_share);
+        for (lane_index, (style, run)) in runs_with_faults().enumerate() {
+            let middle = y_max * (0.93 - (lane_index as f64 + 0.5) * lane_share);
             let (upper, lower) = (
                 middle + y_max * lane_share * 0.3,
                 middle - y_max * lane_share * 0.3,
@@ -315,15 +319,16 @@ fn rates(run: &Run) -> impl Iterator<Item = (f64, f64)> {
         .as_ref()
         .filter(|progress| progress.step_ms > 0);
     let steps = progress.into_iter().flat_map(|progress| {
-        let step = f64::from(progress.step_ms) / 1e3;
+        let step_s = f64::from(progress.step_ms) / 1e3;
         let operations = progress.operations.iter().enumerate();
-        operations.map(move |(index, count)| ((index as f64 + 0.5) * step, *count as f64 / step))
+        operations
+            .map(move |(index, count)| ((index as f64 + 0.5) * step_s, *count as f64 / step_s))
     });
     let seconds = run.timeline.iter().filter(move |_| progress.is_none());
     steps.chain(seconds.map(|point| {
         let second = f64::from(point.second);
-        let length = (run.seconds - second).clamp(0.1, 1.0);
-        (second + length / 2.0, point.operations as f64 / length)
+        let length_s = (run.seconds - second).clamp(0.1, 1.0);
+        (second + length_s / 2.0, point.operations as f64 / length_s)
     }))
 }
 
@@ -332,8 +337,9 @@ fn fault_marks(runs: &[(Style, &Run)]) -> Vec<(f64, String)> {
     let mut marks: Vec<(f64, String)> = Vec::new();
     for fault in runs.iter().flat_map(|(_, run)| &run.faults) {
         let (at_s, name) = (fault.at_s, format!("{} {}", fault.kind, fault.target));
-        let is_duplicate =
-            |(other, other_name): &(f64, String)| (other - at_s).abs() < 0.1 && *other_name == name;
+        let is_duplicate = |(other_at_s, other_name): &(f64, String)| {
+            (other_at_s - at_s).abs() < 0.1 && *other_name == name
+        };
         if !marks.iter().any(is_duplicate) {
             marks.push((at_s, name));
         }
@@ -353,8 +359,8 @@ pub(super) fn latency_over_throughput(series: &[(Style, Vec<Point>)]) -> Option<
     let x_max = points().map(|point| point.0).reduce(f64::max)? * 1.1;
     let y_max = points().map(|point| point.2).reduce(f64::max)?;
     let y_min = points().map(|point| point.1).reduce(f64::min)?;
-    let rate = |x: f64| format!("{} /s", format_thousands(x));
-    let x = Axis(0.0..x_max.max(1.0), 5, &rate);
+    let format_rate = |x: f64| format!("{} /s", format_thousands(x));
+    let x = Axis(0.0..x_max.max(1.0), 5, &format_rate);
     let y = Axis(latency_axis(y_min, y_max), LABELS_MAX, &micros);
     render_svg("Response time over throughput", (0, 0), x, y, |chart| {
         for (style, points) in series {
@@ -387,12 +393,12 @@ fn quantiles(encoded: &str) -> Option<Vec<(f64, f64)>> {
 }
 
 /// 1 → `0 %`, 10 → `90 %`, 1000 → `99.9 %`.
-fn percentile_label(inverse: f64) -> String {
-    let nines = inverse.log10().round() as usize;
+fn percentile_label(inverse_tail_share: f64) -> String {
+    let nines = inverse_tail_share.log10().round() as usize;
     format!(
         "{:.*} %",
         nines.saturating_sub(2),
-        100.0 * (1.0 - 1.0 / inverse)
+        100.0 * (1.0 - 1.0 / inverse_tail_share)
     )
 }
 
@@ -412,9 +418,9 @@ pub(super) fn standalone_svg(
     let columns = rows.iter().map(Vec::len).max().unwrap_or(1);
     let note_width = note.map_or(0, |note| 7 * note.chars().count());
     let width = (columns * chart_width).max(MARGIN + entry_width.max(note_width));
-    let per_line = (width - MARGIN) / entry_width;
+    let entries_per_line = (width - MARGIN) / entry_width;
     let legend_top = rows.len() * chart_height + LINE_HEIGHT;
-    let legend_bottom = legend_top + LINE_HEIGHT * legend.len().div_ceil(per_line);
+    let legend_bottom = legend_top + LINE_HEIGHT * legend.len().div_ceil(entries_per_line);
     let height = legend_bottom + LINE_HEIGHT / 2 + note.map_or(0, |_| LINE_HEIGHT / 2);
     let position_chart = |row: usize, column: usize, chart: &str| {
         // A nested chart would fill the whole file unless it has a size.
@@ -430,8 +436,8 @@ pub(super) fn standalone_svg(
             @for (row, charts) in rows.iter().enumerate() {
                 @for (column, chart) in charts.iter().enumerate() { (position_chart(row, column, chart)) }
             }
-            @for (at, (style, name)) in legend.iter().enumerate() {
-                @let (x, y) = (MARGIN + at % per_line * entry_width, legend_top + at / per_line * LINE_HEIGHT);
+            @for (entry_index, (style, name)) in legend.iter().enumerate() {
+                @let (x, y) = (MARGIN + entry_index % entries_per_line * entry_width, legend_top + entry_index / entries_per_line * LINE_HEIGHT);
                 (style.sample(x as f64, y as f64, note.is_some()))
                 text x=(x + 52) y=(y + 4) { (name) }
             }
@@ -442,13 +448,13 @@ pub(super) fn standalone_svg(
 }
 
 /// Renders a chart. `name` is its label for screen readers; the figures are in the page's tables.
-/// `above` and `below` are the pixels to leave free for captions.
+/// `top_margin` and `bottom_margin` are the pixels to leave free for captions.
 #[inline]
 pub(super) fn render_svg<X, Y>(
     name: &str,
-    (above, below): (u32, u32),
-    Axis(x, x_labels, x_text): Axis<'_, X>,
-    Axis(y, y_labels, y_text): Axis<'_, Y>,
+    (top_margin, bottom_margin): (u32, u32),
+    Axis(x, x_labels, format_x): Axis<'_, X>,
+    Axis(y, y_labels, format_y): Axis<'_, Y>,
     draw: impl FnOnce(&mut Chart<'_, '_, X::CoordDescType, Y::CoordDescType>) -> Overlay,
 ) -> Option<String>
 where
@@ -460,9 +466,9 @@ where
         let root = SVGBackend::with_string(&mut text, CHART_SIZE).into_drawing_area();
         let mut chart = ChartBuilder::on(&root)
             .margin(10)
-            .margin_top(10 + above)
+            .margin_top(10 + top_margin)
             .margin_right(30)
-            .x_label_area_size(30 + below)
+            .x_label_area_size(30 + bottom_margin)
             .y_label_area_size(70)
             .build_cartesian_2d(x, y)
             .ok()?;
@@ -474,8 +480,8 @@ where
             .label_style(FONT)
             .x_labels(x_labels)
             .y_labels(y_labels)
-            .x_label_formatter(&|x| x_text(*x))
-            .y_label_formatter(&|y| y_text(*y))
+            .x_label_formatter(&|x| format_x(*x))
+            .y_label_formatter(&|y| format_y(*y))
             .draw()
             .ok()?;
         let overlay = draw(&mut chart).ok()?;

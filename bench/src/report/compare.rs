@@ -206,9 +206,9 @@ impl Diff {
             .copied()
             .filter(|(a, _)| is_own_algorithm(a))
             .collect();
-        let rounds = round_means(&algorithm_pairs);
+        let means_by_round = round_means(&algorithm_pairs);
         let row_count = (algorithm_pairs.len()
-            + usize::from(rounds.is_some())
+            + usize::from(means_by_round.is_some())
             + searched::count(first, second))
         .max(1);
         for (a, b) in pairs {
@@ -222,9 +222,9 @@ impl Diff {
                 }
             }
         }
-        comparison
-            .differences
-            .extend(rounds.and_then(|[before, after]| overall_change(&before, &after, row_count)));
+        comparison.differences.extend(
+            means_by_round.and_then(|[before, after]| overall_change(&before, &after, row_count)),
+        );
         for b in &second_groups {
             if !first_groups
                 .iter()
@@ -271,13 +271,13 @@ impl Diff {
                 // This applies even if the first run was invalid.
                 false => a.is_safe(),
             };
-            let mut before = first_groups.iter().filter(was_better);
-            before.any(|a| is_repetition(a.first(), b.first()))
+            let mut better_groups = first_groups.iter().filter(was_better);
+            better_groups.any(|a| is_repetition(a.first(), b.first()))
         });
         let describe =
             |group: &RunGroup<'_>| format!("{}: {}", title(group), invalid_reason(group));
-        let lost = searched::lost_rates(first, second);
-        invalidated.map(describe).chain(lost).collect()
+        let lost_rates = searched::lost_rates(first, second);
+        invalidated.map(describe).chain(lost_rates).collect()
     }
 
     /// The differences that are certainly worse by more than `share`, such as 0.05. Baselines and
@@ -372,7 +372,7 @@ impl Diff {
 fn table_row(change: &Change) -> Vec<String> {
     let Change {
         ratio,
-        repetitions: (before, after),
+        repetitions: (runs_before, runs_after),
         ..
     } = change;
     let star = if change.by_second { " *" } else { "" };
@@ -396,7 +396,7 @@ fn table_row(change: &Change) -> Vec<String> {
         new,
         format!("{:.3}", ratio.value),
         interval.unwrap_or_else(|| "–".to_owned()),
-        format!("{before}, {after}"),
+        format!("{runs_before}, {runs_after}"),
         format!("{verdict}{dagger}"),
     ]
 }

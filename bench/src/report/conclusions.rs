@@ -32,8 +32,8 @@ pub(super) fn from_groups(report: &Report, groups: &[RunGroup<'_>]) -> Vec<Strin
     sentences.extend(search_sentences(report));
     let sweep = Sweep::of(groups);
     for cohort in cohorts(groups) {
-        let ranked: Vec<_> = cohort.into_iter().filter(|g| g.rank.is_some()).collect();
-        let Some(first) = ranked.first() else {
+        let ranked_groups: Vec<_> = cohort.into_iter().filter(|g| g.rank.is_some()).collect();
+        let Some(first) = ranked_groups.first() else {
             continue;
         };
         // A sweep is summarized by its two ends and by the trend between them.
@@ -44,15 +44,19 @@ pub(super) fn from_groups(report: &Report, groups: &[RunGroup<'_>]) -> Vec<Strin
         // After a fault the outage is the main result.
         let mut cohort_sentences = Vec::new();
         if is_highest {
-            cohort_sentences.extend(outage_sentences(&ranked));
+            cohort_sentences.extend(outage_sentences(&ranked_groups));
         }
         if is_lowest || is_highest {
-            cohort_sentences.push(leaders::sentence(&ranked, &report.environment, is_highest));
+            cohort_sentences.push(leaders::sentence(
+                &ranked_groups,
+                &report.environment,
+                is_highest,
+            ));
         }
         if is_highest {
             cohort_sentences.extend(match first.first().regions.is_empty() {
-                true => read_write_latency_sentences(&ranked),
-                false => region_sentences(&ranked),
+                true => read_write_latency_sentences(&ranked_groups),
+                false => region_sentences(&ranked_groups),
             });
         }
         sentences.extend(
@@ -211,24 +215,24 @@ fn livelock_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
 
 fn search_sentences(report: &Report) -> Vec<String> {
     let results = search_results(report);
-    let family =
+    let family_of =
         |algorithm: &str| Family::of_algorithm(algorithm.split([':', ',']).next().unwrap_or(""));
     let sentence = |target_family: Family| {
         let family_results: Vec<_> = results
             .iter()
-            .filter(|f| family(f.algorithm) == target_family)
+            .filter(|f| family_of(f.algorithm) == target_family)
             .collect();
         let rates: Vec<_> = family_results
             .iter()
             .map(|result| format!("{} {}", result.algorithm, result.rate_text()))
             .collect();
         let bound = micros(family_results.first()?.bound_us as f64);
-        let lead = match family_results[..] {
+        let lead_sentence = match family_results[..] {
             [first, second, ..] => leaders::search_lead_sentence(first, second),
             _ => String::new(),
         };
         Some(format!(
-            "{}, highest rate per second with p99 within {bound}: {}.{lead}",
+            "{}, highest rate per second with p99 within {bound}: {}.{lead_sentence}",
             target_family.title(),
             rates.join("; ")
         ))
@@ -237,9 +241,9 @@ fn search_sentences(report: &Report) -> Vec<String> {
 }
 
 /// One sentence for each fault, with the shortest outage first.
-fn outage_sentences(ranked: &[&RunGroup<'_>]) -> Vec<String> {
+fn outage_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
     let sentence = |fault_index: usize| {
-        let outages = ranked
+        let outages = ranked_groups
             .iter()
             .map(|group| (group, group.outages()[fault_index]));
         let mut outages: Vec<_> = outages.filter(|(_, ms)| !ms.is_nan()).collect();
@@ -268,24 +272,24 @@ fn outage_sentences(ranked: &[&RunGroup<'_>]) -> Vec<String> {
             true => "",
             false => " Not all of these differences are resolved.",
         };
-        let in_doubt = super::outages::in_doubt_sentence(ranked, fault_index);
-        let fault = &ranked[0].first().faults[fault_index];
+        let in_doubt_note = super::outages::in_doubt_sentence(ranked_groups, fault_index);
+        let fault = &ranked_groups[0].first().faults[fault_index];
         Some(format!(
-            "After {} {}, clients saw an outage of {}.{noise_note}{in_doubt}",
+            "After {} {}, clients saw an outage of {}.{noise_note}{in_doubt_note}",
             fault.kind,
             fault.target,
             join_with_and(&texts.collect::<Vec<_>>())
         ))
     };
-    let faults = 0..ranked[0].first().faults.len();
+    let faults = 0..ranked_groups[0].first().faults.len();
     faults.filter_map(sentence).collect()
 }
 
 /// The median latencies of a load with reads, the lowest first.
-fn read_write_latency_sentences(ranked: &[&RunGroup<'_>]) -> Vec<String> {
-    let list = |label: &str, select: fn(&Run) -> Option<Latency>| {
+fn read_write_latency_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
+    let median_sentence = |label: &str, select: fn(&Run) -> Option<Latency>| {
         let p50 = |run: &Run| select(run).map_or(f64::NAN, |latency| latency.p50 as f64);
-        let medians = ranked
+        let medians = ranked_groups
             .iter()
             .map(|group| (group.median(p50), group.first().title()));
         let mut medians: Vec<_> = medians
@@ -298,18 +302,18 @@ fn read_write_latency_sentences(ranked: &[&RunGroup<'_>]) -> Vec<String> {
         let texts = texts.collect::<Vec<_>>().join(", ");
         (!medians.is_empty()).then(|| format!("Median {label} latency: {texts}."))
     };
-    let Some(reads) = list("read", |run| run.reads_us) else {
+    let Some(read_sentence) = median_sentence("read", |run| run.reads_us) else {
         return Vec::new();
     };
-    vec![match list("write", |run| run.writes_us) {
-        Some(writes) => format!("{writes} {reads}"),
-        None => reads,
+    vec![match median_sentence("write", |run| run.writes_us) {
+        Some(write_sentence) => format!("{write_sentence} {read_sentence}"),
+        None => read_sentence,
     }]
 }
 
 /// How latency depends on the clients' region, and how well the round-trip times predict it.
-fn region_sentences(ranked: &[&RunGroup<'_>]) -> Vec<String> {
-    let rows: Vec<_> = ranked
+fn region_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
+    let rows: Vec<_> = ranked_groups
         .iter()
         .map(|group| SiteRow::of_group(group))
         .collect();
@@ -330,7 +334,7 @@ fn region_sentences(ranked: &[&RunGroup<'_>]) -> Vec<String> {
                 }
             })
         };
-        let ranges: Vec<_> = ranked.iter().zip(&rows).filter_map(range).collect();
+        let ranges: Vec<_> = ranked_groups.iter().zip(&rows).filter_map(range).collect();
         let times = rows.iter().flatten().map(|row| row.latency_of(kind));
         let errors = times.map(|times| (times.p50 - times.predicted).abs());
         let prediction_note = errors
@@ -352,7 +356,7 @@ fn region_sentences(ranked: &[&RunGroup<'_>]) -> Vec<String> {
     };
     let sentences = Kind::ALL.into_iter().filter_map(sentence);
     sentences
-        .chain(super::sites::best_leader_sentence(ranked))
+        .chain(super::sites::best_leader_sentence(ranked_groups))
         .collect()
 }
 

@@ -89,13 +89,15 @@ pub(super) fn label(
 ) -> String {
     let algorithm_groups = || groups.iter().filter(|other| !other.first().is_baseline());
     let conditions = group.conditions.iter().enumerate();
-    let differing = conditions.filter(|(index, (setting, phrase))| {
+    let differing_conditions = conditions.filter(|(index, (setting, phrase))| {
         let is_axis = setting.is_some() && *setting == axis;
         !is_axis
             && !phrase.is_empty()
             && algorithm_groups().any(|other| other.conditions[*index].1 != *phrase)
     });
-    let phrases: Vec<_> = differing.map(|(_, (_, phrase))| phrase.as_str()).collect();
+    let phrases: Vec<_> = differing_conditions
+        .map(|(_, (_, phrase))| phrase.as_str())
+        .collect();
     phrases.join(", ")
 }
 

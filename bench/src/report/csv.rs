@@ -100,7 +100,7 @@ const SITE_FIGURES: [&str; 9] = [
 #[inline]
 pub(super) fn render_sites(report: &Report) -> Option<String> {
     let mut lines = String::new();
-    for (number, run) in report.runs.iter().enumerate() {
+    for (run_index, run) in report.runs.iter().enumerate() {
         for site in &run.sites {
             let fields = serde_json::to_value(site).expect("names are strings");
             let figures = SITE_FIGURES.map(|name| match run.has_figures() && run.is_safe() {
@@ -110,7 +110,7 @@ pub(super) fn render_sites(report: &Report) -> Option<String> {
             let (variant, name) = (escape_cell(run.variant()), escape_cell(site.name.clone()));
             let (repetition, figures) = (run.repetition, figures.join(","));
             lines.push_str(&format!(
-                "{number},{variant},{repetition},{name},{figures}\n"
+                "{run_index},{variant},{repetition},{name},{figures}\n"
             ));
         }
     }

@@ -79,7 +79,7 @@ impl Charts {
             throughput: chart::throughput(&full_rate_runs),
             run_legend: full_rate_runs
                 .iter()
-                .map(|(style, run)| (*style, name(groups, run, run.verdict.valid)))
+                .map(|(style, run)| (*style, legend_name(groups, run, run.verdict.valid)))
                 .collect(),
             omits_baselines: has_baselines
                 && !plotted_runs.iter().any(|plotted| plotted.run.is_baseline()),
@@ -87,7 +87,7 @@ impl Charts {
     }
 }
 
-fn name(groups: &[RunGroup<'_>], run: &Run, is_valid: bool) -> String {
+fn legend_name(groups: &[RunGroup<'_>], run: &Run, is_valid: bool) -> String {
     let suffix = if is_valid { "" } else { " (invalid)" };
     format!("{}, {}{suffix}", run.title(), row_setting(groups, run))
 }
@@ -156,7 +156,7 @@ impl Curve<'_> {
     fn name(&self, groups: &[RunGroup<'_>]) -> String {
         let run = self.first_run;
         if self.points.len() == 1 {
-            return name(groups, run, self.are_valid);
+            return legend_name(groups, run, self.are_valid);
         }
         let mode = match run.mode {
             Loop::Closed => "closed",

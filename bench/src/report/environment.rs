@@ -35,14 +35,14 @@ impl Environment {
             .named_properties()
             .into_iter()
             .zip(other.named_properties());
-        let different = pairs.filter(|(old, new)| old != new);
+        let differing_properties = pairs.filter(|(old, new)| old != new);
         // The addresses of the hosts are part of each run's placement.
         let changed_hosts = self.hosts.iter().filter_map(|old| {
             let new = other.hosts.iter().find(|new| new.name == old.name)?;
             (old.to_string() != new.to_string())
                 .then(|| format!("host {} ({old}) and ({new})", old.name))
         });
-        different
+        differing_properties
             .map(|((property, old), (_, new))| format!("{property} {old} and {new}"))
             .chain(changed_hosts)
             .collect()
@@ -175,37 +175,37 @@ mod tests {
 
     #[test]
     fn directory_without_a_repository_is_still_described() {
-        let local = Environment::here(Path::new("/"), u32::MAX);
-        assert_eq!(local.git, UNKNOWN);
-        assert!(local.cores >= 1 && local.oversubscribed);
-        let json = serde_json::to_value(&local).expect("it has no maps");
+        let environment = Environment::here(Path::new("/"), u32::MAX);
+        assert_eq!(environment.git, UNKNOWN);
+        assert!(environment.cores >= 1 && environment.oversubscribed);
+        let json = serde_json::to_value(&environment).expect("it has no maps");
         assert_eq!(json["profile"], env!("BUILD_PROFILE"));
         assert!(!json["rustc"].as_str().expect("a text").contains("profile"));
         assert_eq!(
             serde_json::from_value::<Environment>(json).ok(),
-            Some(local.clone())
+            Some(environment.clone())
         );
-        assert!(!local.kernel.is_empty() && !local.cpu.is_empty());
+        assert!(!environment.kernel.is_empty() && !environment.cpu.is_empty());
     }
 
     /// For example, a source archive unpacked inside another repository has none.
     #[test]
     fn only_a_tree_that_git_tracks_has_a_commit() {
-        let temporary = tempfile::tempdir().expect("a temporary directory");
-        let directory = temporary.path().join("git");
+        let temp_dir = tempfile::tempdir().expect("a temporary directory");
+        let directory = temp_dir.path().join("git");
         fs::create_dir_all(&directory).expect("a directory");
         fs::write(directory.join("Cargo.toml"), "").expect("a file");
-        let run =
+        let run_git =
             |line: &str| command_output("git", &line.split(' ').collect::<Vec<_>>(), &directory);
-        let commit = "-c user.name=a -c user.email=a@b.c -c commit.gpgsign=false commit -q --allow-empty -m a";
-        let has_git = run("init -q") != UNKNOWN;
-        run(commit);
-        let untracked = git_commit(&directory);
-        run("add Cargo.toml");
-        run(commit);
-        let tracked = git_commit(&directory);
-        assert_eq!(untracked, UNKNOWN);
-        assert_eq!(tracked != UNKNOWN, has_git, "{tracked}");
+        let commit_args = "-c user.name=a -c user.email=a@b.c -c commit.gpgsign=false commit -q --allow-empty -m a";
+        let has_git = run_git("init -q") != UNKNOWN;
+        run_git(commit_args);
+        let untracked_commit = git_commit(&directory);
+        run_git("add Cargo.toml");
+        run_git(commit_args);
+        let tracked_commit = git_commit(&directory);
+        assert_eq!(untracked_commit, UNKNOWN);
+        assert_eq!(tracked_commit != UNKNOWN, has_git, "{tracked_commit}");
     }
 
     #[test]
@@ -216,18 +216,18 @@ mod tests {
             )
         };
         let cpu_in = |text: &str| cpu_in(text).unwrap_or_else(|| UNKNOWN.to_owned());
-        let (small, large) = (core("0xd05"), core("0xd0b"));
+        let (small_core, large_core) = (core("0xd05"), core("0xd0b"));
         let board = "Hardware\t: BCM2835\n";
         assert_eq!(
-            cpu_in(&format!("{small}{small}{board}")),
+            cpu_in(&format!("{small_core}{small_core}{board}")),
             "implementer 0x41, part 0xd05"
         );
         assert_eq!(
-            cpu_in(&format!("{small}{large}")),
+            cpu_in(&format!("{small_core}{large_core}")),
             "implementer 0x41, part 0xd05 and 0xd0b"
         );
         assert_eq!(
-            cpu_in(&format!("model name\t: A\nmodel name\t: A\n{small}")),
+            cpu_in(&format!("model name\t: A\nmodel name\t: A\n{small_core}")),
             "A"
         );
         assert_eq!(cpu_in(board), "BCM2835");

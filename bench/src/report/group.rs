@@ -180,8 +180,10 @@ impl RunGroup<'_> {
     ) -> String {
         let microseconds = self.median(|run| {
             let samples = (run.attempts() - run.aborted) as f64 * fraction(run);
-            let has_enough = share <= 0.5 || (samples * (1.0 - share) * 1e3).round() >= 1e3;
-            let latency = latency(run).filter(|_| has_enough).unwrap_or_default();
+            let has_enough_samples = share <= 0.5 || (samples * (1.0 - share) * 1e3).round() >= 1e3;
+            let latency = latency(run)
+                .filter(|_| has_enough_samples)
+                .unwrap_or_default();
             figure_or_nan(&latency, |latency| select(latency) as f64)
         });
         if microseconds.is_nan() {
@@ -207,14 +209,14 @@ impl RunGroup<'_> {
     /// The outage after each fault in milliseconds: infinite if it did not end, `NaN` if no run
     /// measured it or the fault had no target.
     pub(super) fn outages(&self) -> Vec<f64> {
-        let outage = |run: &Run, fault: usize| match run.has_figures() {
-            true => run.faults[fault].effective_outage_ms(),
+        let outage = |run: &Run, fault_index: usize| match run.has_figures() {
+            true => run.faults[fault_index].effective_outage_ms(),
             false => f64::NAN,
         };
         // Repetitions have the same faults.
         let faults = 0..self.first().faults.len();
         faults
-            .map(|fault| self.median(|run| outage(run, fault)))
+            .map(|fault_index| self.median(|run| outage(run, fault_index)))
             .collect()
     }
 
@@ -290,8 +292,9 @@ pub(super) fn groups(report: &Report) -> Vec<RunGroup<'_>> {
         {
             Some(group) => group.runs.push(run),
             None => {
-                let mut earlier = groups.iter();
-                let workload_index = earlier.position(|group| is_comparable(group.first(), run));
+                let mut earlier_groups = groups.iter();
+                let workload_index =
+                    earlier_groups.position(|group| is_comparable(group.first(), run));
                 groups.push(RunGroup {
                     runs: vec![run],
                     conditions: Vec::new(),

@@ -237,7 +237,7 @@ fn sweep_part(sweep: Option<&Sweep<'_>>) -> Part {
 }
 
 /// The legend of a chart.
-fn key(entries: &[(Style, String)]) -> Markup {
+fn render_legend(entries: &[(Style, String)]) -> Markup {
     html! {
         p.key { @for (style, name) in entries {
             span { i style={ "background: " (style.css()) } {} (name) }
@@ -277,7 +277,7 @@ fn charts(drawings: &Charts, chart_kinds: &[ChartKind]) -> Markup {
         html! { section {
             p { b { (title) } }
             @match svg {
-                Some(svg) => { (PreEscaped(svg)) (key(entries)) p.faint { (note) } }
+                Some(svg) => { (PreEscaped(svg)) (render_legend(entries)) p.faint { (note) } }
                 None => p { "No operation was recorded." },
             }
         } }

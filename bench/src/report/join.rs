@@ -44,19 +44,27 @@ pub enum JoinError {
 }
 
 impl Report {
-    /// Adds the runs of `other`, whose one-based position among the joined reports is `number`.
+    /// Adds the runs of `other`, whose one-based position among the joined reports is `report_number`.
     /// Runs with equal settings become repetitions. With `allow_mixed`, `other` may have been measured
-    /// under different conditions, such as on another machine. Its runs then carry `number` in
+    /// under different conditions, such as on another machine. Its runs then carry `report_number` in
     /// their [title](Run::title), and a remark in their verdicts.
     ///
     /// # Errors
     /// If the reports cannot be joined. `self` is then unchanged.
-    pub fn join(&mut self, other: Self, number: u32, allow_mixed: bool) -> Result<(), JoinError> {
+    pub fn join(
+        &mut self,
+        other: Self,
+        report_number: u32,
+        allow_mixed: bool,
+    ) -> Result<(), JoinError> {
         if !(self.searches.is_empty() && other.searches.is_empty()) {
             return Err(JoinError::Search);
         }
         // Reports that were joined before have lower numbers.
-        let is_number_taken = self.runs.iter().any(|run| run.origin >= Some(number));
+        let is_number_taken = self
+            .runs
+            .iter()
+            .any(|run| run.origin >= Some(report_number));
         if is_number_taken || other.runs.iter().any(|run| run.origin.is_some()) {
             return Err(JoinError::Mixed);
         }
@@ -105,16 +113,16 @@ impl Report {
         self.command.push_str(&other.command);
         for mut run in other.runs {
             if !differences.is_empty() {
-                run.origin = Some(number);
+                run.origin = Some(report_number);
                 // Older readers and `runs.csv` tell the reports apart by this text.
-                run.placement.push_str(&format!(", report {number}"));
+                run.placement.push_str(&format!(", report {report_number}"));
                 run.verdict.reasons.push(format!(
-                    "report {number}: measured under other conditions than the first: {differences}"
+                    "report {report_number}: measured under other conditions than the first: {differences}"
                 ));
             }
             if !unknown_properties.is_empty() {
                 run.verdict.reasons.push(format!(
-                    "report {number}: unknown, and perhaps different from the first: {unknown_properties}"
+                    "report {report_number}: unknown, and perhaps different from the first: {unknown_properties}"
                 ));
             }
             let repetitions = self
@@ -132,7 +140,7 @@ impl Report {
 fn settings(report: &Report) -> Vec<(&'static str, String)> {
     // Baselines are measured for a shorter time.
     let run = report.runs.iter().find(|run| !run.is_baseline());
-    let describe = |part: fn(&Run) -> String| run.map_or_else(|| UNKNOWN.to_owned(), part);
+    let describe = |select: fn(&Run) -> String| run.map_or_else(|| UNKNOWN.to_owned(), select);
     let mut settings = vec![
         (
             "seconds of warm-up",
@@ -292,31 +300,37 @@ mod tests {
     /// The runs of such reports have equal fields, so only the command lines distinguish them.
     #[test]
     fn reports_with_other_flags_or_times_are_not_ranked_together() {
-        let mut delayed = report(64);
-        delayed.command.push_str(" --commit-delay=2ms");
+        let mut delayed_report = report(64);
+        delayed_report.command.push_str(" --commit-delay=2ms");
         let mut apply_apart = report(64);
         apply_apart.command.push_str(" --apply-apart");
-        let mut short = report(64);
-        short.runs.iter_mut().for_each(|run| run.seconds = 2.0);
-        let mut paused = report(64);
-        paused.command.push_str(" --fault pause:1@1s+2s");
-        let mut remote = report(64);
-        remote
+        let mut short_report = report(64);
+        short_report
+            .runs
+            .iter_mut()
+            .for_each(|run| run.seconds = 2.0);
+        let mut paused_report = report(64);
+        paused_report.command.push_str(" --fault pause:1@1s+2s");
+        let mut remote_report = report(64);
+        remote_report
             .runs
             .iter_mut()
             .for_each(|run| run.placement = "nodes on db1".into());
-        let mut newer = report(64);
-        newer.runs.iter_mut().for_each(|run| run.load.version = 2);
+        let mut newer_report = report(64);
+        newer_report
+            .runs
+            .iter_mut()
+            .for_each(|run| run.load.version = 2);
         for (other, differences) in [
-            (newer, "load version 1 and 2"),
+            (newer_report, "load version 1 and 2"),
             (
-                paused,
+                paused_report,
                 "--fault kill:leader@3s and kill:leader@3s pause:1@1s+2s",
             ),
-            (remote, "place same host and nodes on db1"),
-            (delayed, "--commit-delay not given and 2ms"),
+            (remote_report, "place same host and nodes on db1"),
+            (delayed_report, "--commit-delay not given and 2ms"),
             (apply_apart, "--apply-apart not given and given"),
-            (short, "seconds measured 8 and 2"),
+            (short_report, "seconds measured 8 and 2"),
         ] {
             let mut joined = report(64);
             assert_eq!(

@@ -32,8 +32,8 @@ impl Layout {
 
     /// The table. Columns that do not fit follow in further tables, which repeat the keys.
     pub(super) fn render(&self) -> String {
-        let mut remaining: Vec<_> = (self.key_columns..self.header.len()).collect();
-        let mut columns = remaining.clone();
+        let mut remaining_columns: Vec<_> = (self.key_columns..self.header.len()).collect();
+        let mut columns = remaining_columns.clone();
         for names in self.secondary_columns {
             if !fits(&self.table(&columns, MAX_TABLE_WIDTH)) {
                 columns.retain(|column| !names.contains(&self.header[*column].as_str()));
@@ -52,11 +52,11 @@ impl Layout {
                 .find(fits)
                 .unwrap_or_else(|| self.table(&columns, MIN_WRAP_WIDTH));
             text.push_str(&format!("{table}\n"));
-            remaining.retain(|column| !columns.contains(column));
-            if remaining.is_empty() {
+            remaining_columns.retain(|column| !columns.contains(column));
+            if remaining_columns.is_empty() {
                 return text;
             }
-            columns.clone_from(&remaining);
+            columns.clone_from(&remaining_columns);
         }
     }
 

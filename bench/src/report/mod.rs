@@ -127,8 +127,8 @@ impl Report {
             None => remove_if_exists(&dir.join("sites.csv"))?,
         }
         let mut written_files = SortedSet::new();
-        for (number, run) in self.runs.iter().enumerate() {
-            let name = format!("{number:03}-{}-{}", run.algorithm, run.repetition);
+        for (run_index, run) in self.runs.iter().enumerate() {
+            let name = format!("{run_index:03}-{}-{}", run.algorithm, run.repetition);
             let text = serde_json::to_string_pretty(run).expect("names are strings");
             let parts = [text, timeline_csv(run)].into_iter().zip(RUN_FILE_SUFFIXES);
             for (text, suffix) in parts {
@@ -138,8 +138,8 @@ impl Report {
             }
         }
         remove_stale_run_files(&runs_dir, &written_files)?;
-        for end in drawing::FILE_SUFFIXES {
-            remove_if_exists(&Self::chart_path(dir, end))?;
+        for suffix in drawing::FILE_SUFFIXES {
+            remove_if_exists(&Self::chart_path(dir, suffix))?;
         }
         write(&dir.join("report.html"), &self.to_html())
     }
@@ -160,12 +160,12 @@ impl Report {
             path: path.clone(),
             source,
         })?;
-        let malformed = |source| ReportError::Malformed {
+        let malformed_error = |source| ReportError::Malformed {
             path: path.clone(),
             source,
         };
         // The schema is checked first: errors about the fields of another schema would only confuse.
-        let value: serde_json::Value = serde_json::from_str(&text).map_err(malformed)?;
+        let value: serde_json::Value = serde_json::from_str(&text).map_err(malformed_error)?;
         match value.get("schema").and_then(serde_json::Value::as_u64) {
             Some(schema) if schema != u64::from(SCHEMA) => {
                 let schema = u32::try_from(schema).unwrap_or(u32::MAX);
@@ -176,7 +176,7 @@ impl Report {
             }
             // Parse the text again: `value` silently keeps the last of two duplicate fields,
             // whereas this reports the line.
-            _ => serde_json::from_str(&text).map_err(malformed),
+            _ => serde_json::from_str(&text).map_err(malformed_error),
         }
     }
 

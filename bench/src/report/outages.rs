@@ -24,17 +24,25 @@ pub(super) const LEGEND: &str = "Outages of writes and reads as the clients saw 
     and the time for which undecided transactions kept their locks:";
 
 /// The median of one figure of a fault over the repetitions that measured it.
-fn median(group: &RunGroup<'_>, fault: usize, select: impl Fn(&FaultReport) -> Option<f64>) -> f64 {
-    group.optional_median(|run| select(run.faults.get(fault)?))
+fn median(
+    group: &RunGroup<'_>,
+    fault_index: usize,
+    select: impl Fn(&FaultReport) -> Option<f64>,
+) -> f64 {
+    group.optional_median(|run| select(run.faults.get(fault_index)?))
 }
 
 fn median_duration_text(
     group: &RunGroup<'_>,
-    fault: usize,
+    fault_index: usize,
     select: impl Fn(&FaultReport) -> Option<f64>,
 ) -> String {
     let run = group.first();
-    summary::format_outage(run, &run.faults[fault], median(group, fault, select))
+    summary::format_outage(
+        run,
+        &run.faults[fault_index],
+        median(group, fault_index, select),
+    )
 }
 
 fn outage_ms(outage: Option<Outage>) -> Option<f64> {
@@ -42,15 +50,15 @@ fn outage_ms(outage: Option<Outage>) -> Option<f64> {
 }
 
 /// `412 ms (32 locks)`. A fault that left no transaction in doubt says nothing about blocking.
-fn in_doubt_text(group: &RunGroup<'_>, fault: usize) -> Option<String> {
+fn in_doubt_text(group: &RunGroup<'_>, fault_index: usize) -> Option<String> {
     fn nonempty_in_doubt(report: &FaultReport) -> Option<InDoubt> {
         report.in_doubt.filter(|in_doubt| in_doubt.transactions > 0)
     }
-    let locks = median(group, fault, |report| {
+    let locks = median(group, fault_index, |report| {
         Some(nonempty_in_doubt(report)?.locks as f64)
     })
     .round();
-    let time = median_duration_text(group, fault, |report| {
+    let time = median_duration_text(group, fault_index, |report| {
         Some(nonempty_in_doubt(report)?.ms.unwrap_or(f64::INFINITY))
     });
     let plural = if locks == 1.0 { "" } else { "s" };
@@ -58,11 +66,11 @@ fn in_doubt_text(group: &RunGroup<'_>, fault: usize) -> Option<String> {
 }
 
 /// A sentence about the time in doubt after a fault, with a leading space; empty if there was none.
-pub(super) fn in_doubt_sentence(groups: &[&RunGroup<'_>], fault: usize) -> String {
+pub(super) fn in_doubt_sentence(groups: &[&RunGroup<'_>], fault_index: usize) -> String {
     let times = groups.iter().filter_map(|group| {
         Some(format!(
             "{} with {}",
-            in_doubt_text(group, fault)?,
+            in_doubt_text(group, fault_index)?,
             group.first().title()
         ))
     });
@@ -76,7 +84,7 @@ pub(super) fn in_doubt_sentence(groups: &[&RunGroup<'_>], fault: usize) -> Strin
 pub(super) fn rows<'a>(groups: &'a [RunGroup<'a>]) -> Vec<(&'a RunGroup<'a>, Vec<String>)> {
     let mut rows = Vec::new();
     for group in sorted(groups).into_iter().filter(|group| group.is_safe()) {
-        for (index, fault) in group.first().faults.iter().enumerate() {
+        for (fault_index, fault) in group.first().faults.iter().enumerate() {
             if fault.writes.or(fault.reads).is_none() {
                 continue;
             }
@@ -89,23 +97,23 @@ pub(super) fn rows<'a>(groups: &'a [RunGroup<'a>]) -> Vec<(&'a RunGroup<'a>, Vec
                 |cells: [String; 5]| rows.push((group, [&names[..], &cells[..]].concat()));
             add_row([
                 "all".to_owned(),
-                median_duration_text(group, index, |report| outage_ms(report.writes)),
-                median_duration_text(group, index, |report| outage_ms(report.reads)),
-                median_duration_text(group, index, |report| {
+                median_duration_text(group, fault_index, |report| outage_ms(report.writes)),
+                median_duration_text(group, fault_index, |report| outage_ms(report.reads)),
+                median_duration_text(group, fault_index, |report| {
                     report
                         .nodes_ms
                         .or(Some(report.effective_outage_ms()).filter(|ms| ms.is_infinite()))
                 }),
-                in_doubt_text(group, index).unwrap_or_else(|| "–".to_owned()),
+                in_doubt_text(group, fault_index).unwrap_or_else(|| "–".to_owned()),
             ]);
-            for (site, outage) in fault.sites.iter().enumerate() {
+            for (site_index, outage) in fault.sites.iter().enumerate() {
                 add_row([
                     printable(&outage.name),
-                    median_duration_text(group, index, |report| {
-                        outage_ms(report.sites.get(site)?.writes)
+                    median_duration_text(group, fault_index, |report| {
+                        outage_ms(report.sites.get(site_index)?.writes)
                     }),
-                    median_duration_text(group, index, |report| {
-                        outage_ms(report.sites.get(site)?.reads)
+                    median_duration_text(group, fault_index, |report| {
+                        outage_ms(report.sites.get(site_index)?.reads)
                     }),
                     String::new(),
                     String::new(),

@@ -172,8 +172,8 @@ fn share_latencies(report: &Report, variant: &str) -> Vec<ShareLatency> {
     percents.dedup();
     let share = |percent| {
         let median_of = |select: fn(&Latency) -> u64| {
-            let valid = runs().filter(|run| run.verdict.valid);
-            let times = valid.filter(|run| run.share == Some(percent));
+            let valid_runs = runs().filter(|run| run.verdict.valid);
+            let times = valid_runs.filter(|run| run.share == Some(percent));
             let times =
                 times.map(|run| figure_or_nan(&run.latency_us, |latency| select(latency) as f64));
             let times: Vec<f64> = times.filter(|time| !time.is_nan()).collect();
@@ -231,33 +231,48 @@ mod tests {
 
     #[test]
     fn missed_bound_is_distinguished_from_failed_measurement() {
-        let (slow, starved) = ("p99 is 12000 µs", STARVED_REASON);
-        let sustained = search(Some(500.0), &[(900.0, starved), (500.0, ""), (600.0, slow)]);
-        let inconclusive = search(Some(500.0), &[(900.0, slow), (500.0, ""), (600.0, starved)]);
-        let unsustained = search(None, &[(900.0, starved), (450.0, slow)]);
-        let unknown = search(None, &[(900.0, slow), (450.0, starved)]);
+        let (slow_reason, starved_reason) = ("p99 is 12000 µs", STARVED_REASON);
+        let sustained_search = search(
+            Some(500.0),
+            &[(900.0, starved_reason), (500.0, ""), (600.0, slow_reason)],
+        );
+        let inconclusive_search = search(
+            Some(500.0),
+            &[(900.0, slow_reason), (500.0, ""), (600.0, starved_reason)],
+        );
+        let unsustained_search = search(None, &[(900.0, starved_reason), (450.0, slow_reason)]);
+        let unmeasured_search = search(None, &[(900.0, slow_reason), (450.0, starved_reason)]);
         let expected = |rate: &str, stop_reason: &str| (rate.to_owned(), stop_reason.to_owned());
         let limited_by_system = expected("500", "600 /s did not hold: p99 is 12000 µs");
         let limited_by_clients = "600 /s could not be measured: starved: free clients";
         let limited_by_clients = expected("at least 500", limited_by_clients);
-        assert_eq!(render_result(vec![sustained.clone()]), limited_by_system);
         assert_eq!(
-            render_result(vec![inconclusive.clone()]),
+            render_result(vec![sustained_search.clone()]),
+            limited_by_system
+        );
+        assert_eq!(
+            render_result(vec![inconclusive_search.clone()]),
             limited_by_clients
         );
         assert_eq!(
-            render_result(vec![sustained, inconclusive]),
+            render_result(vec![sustained_search, inconclusive_search]),
             limited_by_clients,
             "one of two"
         );
         let without_rate = expected("none held", "450 /s did not hold: p99 is 12000 µs");
-        assert_eq!(render_result(vec![unsustained.clone()]), without_rate);
+        assert_eq!(
+            render_result(vec![unsustained_search.clone()]),
+            without_rate
+        );
         let stop_reason = "450 /s could not be measured: starved: free clients";
         assert_eq!(
-            render_result(vec![unknown.clone()]),
+            render_result(vec![unmeasured_search.clone()]),
             expected("not measured", stop_reason)
         );
-        assert_eq!(render_result(vec![unknown, unsustained]), without_rate);
+        assert_eq!(
+            render_result(vec![unmeasured_search, unsustained_search]),
+            without_rate
+        );
         assert_eq!(
             render_result(vec![search(None, &[])]),
             expected("not measured", "")

@@ -45,7 +45,7 @@ impl SiteRow {
     /// In the order of the sites. Empty for a group whose figures are withheld.
     pub(super) fn of_group(group: &RunGroup<'_>) -> Vec<Self> {
         let row = |(index, site): (usize, &Site)| {
-            let times = |select: fn(&Site) -> Option<Latency>, predicted: Option<u64>| {
+            let site_latency = |select: fn(&Site) -> Option<Latency>, predicted: Option<u64>| {
                 let median = |percentile: fn(Latency) -> u64| {
                     group.optional_median(|run| {
                         Some(percentile(select(run.sites.get(index)?)?) as f64)
@@ -61,8 +61,8 @@ impl SiteRow {
             };
             Self {
                 name: site.name.clone(),
-                writes: times(|site| site.writes_us, site.predicted_write_us),
-                reads: times(|site| site.reads_us, site.predicted_read_us),
+                writes: site_latency(|site| site.writes_us, site.predicted_write_us),
+                reads: site_latency(|site| site.reads_us, site.predicted_read_us),
             }
         };
         let sites = group.first().sites.iter().enumerate();
@@ -138,8 +138,8 @@ pub(super) fn rows<'a>(groups: &[&'a RunGroup<'a>]) -> Vec<(&'a RunGroup<'a>, Si
                 .map(move |row| (*group, row))
         })
         .collect();
-    let order: Vec<String> = rows.iter().map(|(_, row)| row.name.clone()).collect();
-    rows.sort_by_key(|(_, row)| order.iter().position(|name| *name == row.name));
+    let site_order: Vec<String> = rows.iter().map(|(_, row)| row.name.clone()).collect();
+    rows.sort_by_key(|(_, row)| site_order.iter().position(|name| *name == row.name));
     rows
 }
 

@@ -86,9 +86,9 @@ pub(super) fn recovery_sentence(fault: &FaultReport) -> Option<String> {
     let parts: Vec<_> = parts
         .filter_map(|(name, ms)| Some(format!("{name} {:.0} ms", ms?)))
         .collect();
-    let resolution = fault.recovery?.resolution_ms;
+    let resolution_ms = fault.recovery?.resolution_ms;
     Some(format!(
-        "{}: {} (known to {resolution:.0} ms)",
+        "{}: {} (known to {resolution_ms:.0} ms)",
         describe_fault(fault),
         parts.join(", ")
     ))

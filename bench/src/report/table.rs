@@ -61,8 +61,8 @@ impl Report {
             .collect();
         text.push('\n');
         text.push_str(&comparison_table(&groups));
-        if let Some(brackets) = range_description(&groups) {
-            text.push_str(&format!("in brackets: {brackets}\n"));
+        if let Some(range_description_text) = range_description(&groups) {
+            text.push_str(&format!("in brackets: {range_description_text}\n"));
         }
         text.push_str(&contention_table(&groups));
         text.push_str(&location_table(&groups));
@@ -157,8 +157,9 @@ fn contention_table(groups: &[RunGroup<'_>]) -> String {
             decimals(group.optional_median(|run| run.fairness), 2),
         ]
     };
-    let visible = sorted(groups).into_iter();
-    let visible = visible.filter(|group| group.is_safe() && !group.first().is_baseline());
+    let visible_groups = sorted(groups).into_iter();
+    let visible_groups =
+        visible_groups.filter(|group| group.is_safe() && !group.first().is_baseline());
     let header = [
         "contention",
         "goodput/s",
@@ -169,7 +170,7 @@ fn contention_table(groups: &[RunGroup<'_>]) -> String {
     table_of(
         header.map(String::from).into(),
         1,
-        visible.map(row).collect(),
+        visible_groups.map(row).collect(),
     )
 }
 
@@ -194,12 +195,14 @@ fn location_table(groups: &[RunGroup<'_>]) -> String {
 /// `CPU of all nodes when idle: raft 1.5 %, multipaxos 2.3 % of a core`.
 fn idle_cpu_line(groups: &[RunGroup<'_>]) -> String {
     // The preceding load does not matter to idle nodes, so a sweep shows each cluster once.
-    let mut clusters = SortedSet::new();
+    let mut seen_clusters = SortedSet::new();
     let mut usages = Vec::new();
-    let measured = groups
+    let measured_groups = groups
         .iter()
         .filter(|group| group.idle_cpu_text().is_some());
-    let sizes: SortedSet<_> = measured.map(|group| placement_of(group.first())).collect();
+    let sizes: SortedSet<_> = measured_groups
+        .map(|group| placement_of(group.first()))
+        .collect();
     let has_one_size = sizes.len() == 1;
     for group in groups {
         let run = group.first();
@@ -207,10 +210,10 @@ fn idle_cpu_line(groups: &[RunGroup<'_>]) -> String {
             true => run.title(),
             false => format!("{} ({})", run.title(), placement_of(run)),
         };
-        if let Some(idle) = group.idle_cpu_text()
-            && clusters.insert(name.clone())
+        if let Some(idle_cpu) = group.idle_cpu_text()
+            && seen_clusters.insert(name.clone())
         {
-            usages.push(format!("{name} {idle}"));
+            usages.push(format!("{name} {idle_cpu}"));
         }
     }
     match usages.is_empty() {

@@ -44,24 +44,24 @@ fn histogram() -> String {
 /// One valid run, its baseline, one that misses its rate, one that broke a safety property.
 fn report() -> Report {
     let mut report = sample();
-    let valid = Run {
+    let valid_run = Run {
         histogram: histogram(),
         ..report.runs[0].clone()
     };
-    let echo = Run {
+    let echo_run = Run {
         algorithm: "echo".into(),
         throughput_ops: 40_000.0,
-        ..valid.clone()
+        ..valid_run.clone()
     };
-    let mut starved = Run {
+    let mut starved_run = Run {
         histogram: histogram(),
         ..report.runs[1].clone()
     };
-    starved.throughput_ops = 99_999.0;
+    starved_run.throughput_ops = 99_999.0;
     let mut unsafe_run = Run {
         algorithm: "paxos".into(),
         throughput_ops: 77_777.0,
-        ..valid.clone()
+        ..valid_run.clone()
     };
     let detail = "a stale read <of key 1>".into();
     unsafe_run.check = Some(CheckReport {
@@ -73,7 +73,7 @@ fn report() -> Report {
     });
     unsafe_run.verdict.valid = false;
     unsafe_run.verdict.reasons = vec!["not linearizable: a stale read <of key 1>".into()];
-    report.runs = vec![valid, echo, starved, unsafe_run];
+    report.runs = vec![valid_run, echo_run, starved_run, unsafe_run];
     report
 }
 
@@ -97,10 +97,10 @@ fn runs_with_different_group_counts_are_distinct_measurements() {
 
 #[test]
 fn idle_cpu_time_has_a_json_field_and_a_table_column() {
-    let (old, mut report) = (sample(), sample());
+    let (old_report, mut report) = (sample(), sample());
     let run = &mut report.runs[0];
     run.idle_cores = Some(0.0153);
-    assert_eq!(old.runs[0].idle_cores, None);
+    assert_eq!(old_report.runs[0].idle_cores, None);
     let text = report.to_json();
     assert!(text.contains("\"idle_cores\": 0.0153"), "{text}");
     assert!(!text.contains("idle: "), "{text}");
@@ -115,17 +115,17 @@ fn idle_cpu_time_has_a_json_field_and_a_table_column() {
         !table.contains("idle: all nodes"),
         "it is no warning: {table}"
     );
-    assert!(!old.to_text().contains("when idle"));
+    assert!(!old_report.to_text().contains("when idle"));
     // Idle CPU usage is compared only if both reports include it.
-    let idle_change = |old: &Report, new: &Report| {
-        let comparison = compare::Diff::between(old, new);
+    let idle_change = |old_report: &Report, new: &Report| {
+        let comparison = compare::Diff::between(old_report, new);
         let mut differences = comparison.differences.into_iter();
         differences.find(|difference| difference.metric == "idle CPU")
     };
-    assert!(idle_change(&old, &report).is_none());
-    let mut degraded = report.clone();
-    degraded.runs[0].idle_cores = Some(0.5);
-    assert!(idle_change(&report, &degraded).is_some());
+    assert!(idle_change(&old_report, &report).is_none());
+    let mut degraded_report = report.clone();
+    degraded_report.runs[0].idle_cores = Some(0.5);
+    assert!(idle_change(&report, &degraded_report).is_some());
 }
 
 #[test]
@@ -503,17 +503,17 @@ fn every_kind_of_invalid_run_is_marked_and_the_valid_run_leads() {
     ];
     for reason in reasons {
         let mut report = report();
-        let valid = report.runs[0].clone();
+        let valid_run = report.runs[0].clone();
         let mut invalid_run = Run {
             algorithm: "paxos".into(),
             throughput_ops: 99_999.0,
-            ..valid.clone()
+            ..valid_run.clone()
         };
         invalid_run.verdict = model::Verdict {
             valid: false,
             reasons: vec![reason.into()],
         };
-        report.runs = vec![invalid_run, valid];
+        report.runs = vec![invalid_run, valid_run];
         let text = report.to_text();
         let row = |name: &str| {
             rows(&text)

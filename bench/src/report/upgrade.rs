@@ -39,8 +39,8 @@ pub(crate) fn upgrade_run(run: &mut Run) {
     if run.algorithm == "etcd" {
         run.system.get_or_insert_with(|| "etcd".to_owned());
     }
-    if let Some((_, number)) = run.placement.rsplit_once(", report ") {
-        run.origin = run.origin.or_else(|| number.parse().ok());
+    if let Some((_, report_number)) = run.placement.rsplit_once(", report ") {
+        run.origin = run.origin.or_else(|| report_number.parse().ok());
     }
     run.faults.iter_mut().for_each(upgrade_fault);
 }

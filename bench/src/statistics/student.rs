@@ -16,12 +16,12 @@ pub(crate) fn ratio(samples: &[f64], base: &[f64], alpha: f64) -> Option<Estimat
     let (numerator, denominator) = (LogMean::of(samples)?, LogMean::of(base)?);
     let variance = numerator.variance + denominator.variance;
     // The Welch-Satterthwaite equation, because a change may also change the variance.
-    let weight = |mean: &LogMean| mean.variance.powi(2) / f64::from(mean.degrees);
-    let degrees = variance.powi(2) / (weight(&numerator) + weight(&denominator));
+    let weight = |mean: &LogMean| mean.variance.powi(2) / f64::from(mean.degrees_of_freedom);
+    let degrees_of_freedom = variance.powi(2) / (weight(&numerator) + weight(&denominator));
     let difference = LogMean {
         value: numerator.value - denominator.value,
         variance,
-        degrees: degrees.round().max(1.0) as u32,
+        degrees_of_freedom: degrees_of_freedom.round().max(1.0) as u32,
     };
     Some(difference.estimate(alpha))
 }
@@ -43,7 +43,7 @@ struct LogMean {
     value: f64,
     /// The squared standard error.
     variance: f64,
-    degrees: u32,
+    degrees_of_freedom: u32,
 }
 
 impl LogMean {
@@ -60,22 +60,22 @@ impl LogMean {
             count / 5
         };
         let trimmed_logs = &logs[trim_count..count - trim_count];
-        let degrees = trimmed_logs.len() - 1;
+        let degrees_of_freedom = trimmed_logs.len() - 1;
         // The variance of the kept samples alone would understate the error.
         let winsorized = logs
             .iter()
-            .map(|log| log.clamp(trimmed_logs[0], trimmed_logs[degrees]));
+            .map(|log| log.clamp(trimmed_logs[0], trimmed_logs[degrees_of_freedom]));
         let centre = winsorized.clone().sum::<f64>() / count as f64;
         let sum_of_squares: f64 = winsorized.map(|log| (log - centre).powi(2)).sum();
         Some(Self {
             value: trimmed_logs.iter().sum::<f64>() / trimmed_logs.len() as f64,
-            variance: sum_of_squares / (trimmed_logs.len() * degrees) as f64,
-            degrees: degrees as u32,
+            variance: sum_of_squares / (trimmed_logs.len() * degrees_of_freedom) as f64,
+            degrees_of_freedom: degrees_of_freedom as u32,
         })
     }
 
     fn estimate(&self, alpha: f64) -> Estimate {
-        let margin = critical_value(self.degrees, alpha) * self.variance.sqrt();
+        let margin = critical_value(self.degrees_of_freedom, alpha) * self.variance.sqrt();
         Estimate {
             value: self.value.exp(),
             interval: Some(((self.value - margin).exp(), (self.value + margin).exp())),
@@ -84,9 +84,9 @@ impl LogMean {
 }
 
 /// The value that |t| exceeds with probability `alpha`.
-pub(crate) fn critical_value(degrees: u32, alpha: f64) -> f64 {
+pub(crate) fn critical_value(degrees_of_freedom: u32, alpha: f64) -> f64 {
     // With t = √degrees · tan(angle), the density of the angle is proportional to cos^(degrees − 1).
-    let area = |angle| cosine_integral(degrees - 1, angle);
+    let area = |angle| cosine_integral(degrees_of_freedom - 1, angle);
     let target = (1.0 - alpha) * area(FRAC_PI_2);
     let (mut low, mut high) = (0.0, FRAC_PI_2);
     for _ in 0..40 {
@@ -97,7 +97,7 @@ pub(crate) fn critical_value(degrees: u32, alpha: f64) -> f64 {
             high = middle;
         }
     }
-    f64::from(degrees).sqrt() * high.tan()
+    f64::from(degrees_of_freedom).sqrt() * high.tan()
 }
 
 /// The integral of cos^power from zero to `angle`, by the reduction formula.
@@ -118,15 +118,18 @@ mod tests {
 
     #[test]
     fn critical_values_match_the_tables() {
-        for (degrees, alpha, expected) in [
+        for (degrees_of_freedom, alpha, expected) in [
             (1, 0.05, 12.706),
             (2, 0.01, 9.925),
             (4, 0.05, 2.776),
             (7, 0.001, 5.408),
             (120, 0.05, 1.980),
         ] {
-            let value = critical_value(degrees, alpha);
-            assert!((value - expected).abs() < 1e-3, "{degrees}: {value}");
+            let value = critical_value(degrees_of_freedom, alpha);
+            assert!(
+                (value - expected).abs() < 1e-3,
+                "{degrees_of_freedom}: {value}"
+            );
         }
     }
 

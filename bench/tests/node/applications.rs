@@ -51,14 +51,14 @@ pub(crate) struct CommandList {
     commands: Vec<u64>,
     pub(crate) proposals: BTreeSet<u64>,
     /// How many commands were committed when each read began.
-    reads: BTreeMap<Token, usize>,
+    committed_at_read_start: BTreeMap<Token, usize>,
 }
 
 #[derive(Default)]
 pub(crate) struct ListHistory {
     commands: Vec<u64>,
     rejected: BTreeSet<u64>,
-    acknowledged: usize,
+    acknowledged_count: usize,
     pub(crate) unknown_outcomes: usize,
     pub(crate) reads: usize,
     pub(crate) restores: usize,
@@ -73,14 +73,20 @@ impl CommandList {
 impl<P: Log> Application<P> for CommandList {
     type History = ListHistory;
 
-    fn submit(&mut self, node: &mut Node<P, TestStore>, number: u64, history: &mut ListHistory) {
-        let [first, untracked, last, read] = [0, 1, 2, 3].map(|offset| 4 * number + offset);
+    fn submit(
+        &mut self,
+        node: &mut Node<P, TestStore>,
+        submission_id: u64,
+        history: &mut ListHistory,
+    ) {
+        let [first, untracked, last, read] = [0, 1, 2, 3].map(|offset| 4 * submission_id + offset);
         node.propose(Token(first), &encode(&first));
         node.propose_batch(Commands::one(&encode(&untracked)));
         node.propose(Token(last), &encode(&last));
         self.proposals.extend([first, last]);
         node.read(Token(read));
-        self.reads.insert(Token(read), history.commands.len());
+        self.committed_at_read_start
+            .insert(Token(read), history.commands.len());
     }
 
     fn handle(
@@ -101,7 +107,7 @@ impl<P: Log> Application<P> for CommandList {
                     assert_eq!(history.commands[self.commands.len()], command);
                     self.commands.push(command);
                 }
-                history.acknowledged += usize::from(token.is_some());
+                history.acknowledged_count += usize::from(token.is_some());
                 // A snapshot that was not asked for, while later commands are queued.
                 if token.is_some_and(|token| token.0.is_multiple_of(28)) {
                     node.snapshot(self.state()).unwrap();
@@ -114,7 +120,9 @@ impl<P: Log> Application<P> for CommandList {
                 history.restores += 1;
             }
             LogEvent::ReadReady { token } => {
-                assert!(self.commands.len() >= self.reads.remove(&token).unwrap());
+                assert!(
+                    self.commands.len() >= self.committed_at_read_start.remove(&token).unwrap()
+                );
                 history.reads += 1;
             }
             LogEvent::Rejected {
@@ -132,7 +140,7 @@ impl<P: Log> Application<P> for CommandList {
     }
 
     fn successes(history: &ListHistory) -> usize {
-        history.acknowledged / 2
+        history.acknowledged_count / 2
     }
 
     fn has_caught_up(&self, history: &ListHistory) -> bool {
@@ -151,16 +159,21 @@ pub(crate) struct Register {
 impl Application<paxos::Paxos> for Register {
     type History = BTreeMap<Version, Bytes>;
 
-    fn submit(&mut self, node: &mut paxos::Node<TestStore>, number: u64, _: &mut Self::History) {
+    fn submit(
+        &mut self,
+        node: &mut paxos::Node<TestStore>,
+        submission_id: u64,
+        _: &mut Self::History,
+    ) {
         if !std::mem::replace(&mut self.is_waiting, true) {
             let instance = Instance {
                 key: "key".into(),
                 version: self.version.next(),
             };
             node.request(register::Request::Propose {
-                token: Token(number),
+                token: Token(submission_id),
                 instance,
-                value: encode(&number),
+                value: encode(&submission_id),
             });
         }
     }
@@ -233,11 +246,11 @@ impl<P: Algorithm<Request = atomic_commit::Request, Event = atomic_commit::Event
 {
     type History = LedgerHistory;
 
-    fn submit(&mut self, node: &mut Node<P, TestStore>, number: u64, _: &mut LedgerHistory) {
+    fn submit(&mut self, node: &mut Node<P, TestStore>, submission_id: u64, _: &mut LedgerHistory) {
         if node.id() == NodeId(1) {
-            let work = MEMBERS.map(|id| (id, encode(&number))).into();
+            let work = MEMBERS.map(|id| (id, encode(&submission_id))).into();
             node.request(atomic_commit::Request::Begin {
-                token: Token(number),
+                token: Token(submission_id),
                 work,
             });
         }

@@ -65,8 +65,8 @@ impl Store for TestStore {
     fn load(&mut self) -> Result<Vec<(u64, Bytes)>, StoreError> {
         self.with_crash_points(MemoryStore::load)
     }
-    fn append(&mut self, number: u64, block: &[u8]) -> Result<(), StoreError> {
-        self.with_crash_points(|store| store.append(number, block))
+    fn append(&mut self, block_number: u64, block: &[u8]) -> Result<(), StoreError> {
+        self.with_crash_points(|store| store.append(block_number, block))
     }
     fn release(&mut self, before: u64) -> Result<(), StoreError> {
         self.with_crash_points(|store| store.release(before))
@@ -78,7 +78,12 @@ pub(crate) trait Application<P: NodeProtocol>: Default {
     /// The results that any node has ever reported.
     type History: Default;
     /// Submits an operation with this unique number.
-    fn submit(&mut self, node: &mut Node<P, TestStore>, number: u64, history: &mut Self::History);
+    fn submit(
+        &mut self,
+        node: &mut Node<P, TestStore>,
+        submission_id: u64,
+        history: &mut Self::History,
+    );
     fn handle(
         &mut self,
         node: &mut Node<P, TestStore>,
@@ -92,35 +97,35 @@ pub(crate) trait Application<P: NodeProtocol>: Default {
 }
 
 pub(crate) struct Cluster<P: NodeProtocol, A: Application<P>> {
-    pub(crate) running: BTreeMap<NodeId, (Node<P, TestStore>, A)>,
+    pub(crate) running_nodes: BTreeMap<NodeId, (Node<P, TestStore>, A)>,
     pub(crate) stores: BTreeMap<NodeId, TestStore>,
     pub(crate) history: A::History,
     pub(crate) options: NodeOptions<P::Options>,
     pub(crate) crash_points: Rc<CrashPoints>,
     /// Whether messages are lost, repeated and delayed.
     pub(crate) is_lossy: bool,
-    pub(crate) isolated: Option<NodeId>,
+    pub(crate) isolated_node: Option<NodeId>,
     network: Vec<(NodeId, NodeId, Bytes)>,
     now: Duration,
-    submitted: u64,
+    submitted_count: u64,
     rng: Pcg64,
 }
 
 impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
-    pub(crate) fn new(protocol: P::Options, seed: u64, fail_at: Option<u64>) -> Self {
-        let mut options = NodeOptions::from(protocol);
+    pub(crate) fn new(protocol_options: P::Options, seed: u64, fail_at: Option<u64>) -> Self {
+        let mut options = NodeOptions::from(protocol_options);
         (options.seed, options.compact_bytes) = (seed, 200);
         let mut cluster = Self {
-            running: BTreeMap::new(),
+            running_nodes: BTreeMap::new(),
             stores: BTreeMap::new(),
             history: A::History::default(),
             options,
             crash_points: Rc::default(),
             is_lossy: false,
-            isolated: None,
+            isolated_node: None,
             network: Vec::new(),
             now: Duration::ZERO,
-            submitted: 0,
+            submitted_count: 0,
             rng: Pcg64::seed_from_u64(seed),
         };
         cluster.crash_points.fail_at.set(fail_at);
@@ -148,19 +153,19 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
         };
         match node {
             Err(NodeError::Store(_)) => self.restart(id),
-            node => drop(self.running.insert(id, (node.unwrap(), A::default()))),
+            node => drop(self.running_nodes.insert(id, (node.unwrap(), A::default()))),
         }
     }
 
     pub(crate) fn node(&mut self, id: NodeId) -> &mut Node<P, TestStore> {
-        &mut self.running.get_mut(&id).unwrap().0
+        &mut self.running_nodes.get_mut(&id).unwrap().0
     }
 
     /// Submits an operation at every running node.
     pub(crate) fn submit(&mut self) {
-        for (node, application) in self.running.values_mut() {
-            self.submitted += 1;
-            application.submit(node, self.submitted, &mut self.history);
+        for (node, application) in self.running_nodes.values_mut() {
+            self.submitted_count += 1;
+            application.submit(node, self.submitted_count, &mut self.history);
         }
     }
 
@@ -178,23 +183,23 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
             if draw_fault() {
                 self.network.push((from, to, bytes.clone()));
             }
-            let is_lost = draw_fault() || [Some(from), Some(to)].contains(&self.isolated);
-            if !is_lost && let Some((node, _)) = self.running.get_mut(&to) {
+            let is_lost = draw_fault() || [Some(from), Some(to)].contains(&self.isolated_node);
+            if !is_lost && let Some((node, _)) = self.running_nodes.get_mut(&to) {
                 node.receive(from, bytes);
             }
         }
     }
 
     fn step(&mut self) {
-        let mut crashed = Vec::new();
-        for (id, (node, application)) in &mut self.running {
+        let mut crashed_nodes = Vec::new();
+        for (id, (node, application)) in &mut self.running_nodes {
             if node.deadline().is_none_or(|deadline| deadline > self.now) {
                 continue;
             }
             let send =
                 |to, bytes: &[u8]| self.network.push((*id, to, Bytes::copy_from_slice(bytes)));
             match node.step(self.now, send) {
-                Err(NodeError::Store(_)) => crashed.push(*id),
+                Err(NodeError::Store(_)) => crashed_nodes.push(*id),
                 result => result.unwrap(),
             }
             // The events of a failed step must be true as well.
@@ -202,10 +207,10 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
                 application.handle(node, event, &mut self.history);
             }
         }
-        if !crashed.is_empty() && self.rng.random() {
-            crashed = self.running.keys().copied().collect();
+        if !crashed_nodes.is_empty() && self.rng.random() {
+            crashed_nodes = self.running_nodes.keys().copied().collect();
         }
-        crashed.into_iter().for_each(|id| self.restart(id));
+        crashed_nodes.into_iter().for_each(|id| self.restart(id));
     }
 
     #[track_caller]
@@ -234,7 +239,7 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
         self.run_ticks(8);
         self.run_until("equal states", |cluster| {
             cluster
-                .running
+                .running_nodes
                 .values()
                 .all(|(_, application)| application.has_caught_up(&cluster.history))
         });

@@ -17,28 +17,29 @@ fn run_scenario<P: NodeProtocol, A: Application<P>>(
     cluster.is_lossy = true;
     cluster.complete_operations(3);
     // In a replicated log, this node falls behind the others' snapshots.
-    cluster.isolated = Some(NodeId(1 + (seed % 3) as u16));
+    cluster.isolated_node = Some(NodeId(1 + (seed % 3) as u16));
     for _ in 0..12 {
         cluster.submit();
         cluster.run_ticks(8);
     }
-    cluster.isolated = None;
+    cluster.isolated_node = None;
     cluster.complete_operations(2);
     cluster.is_lossy = false;
     cluster.converge();
     MEMBERS.into_iter().for_each(|id| cluster.restart(id));
     cluster.complete_operations(1);
     cluster.converge();
-    for (node, _) in cluster.running.values() {
+    for (node, _) in cluster.running_nodes.values() {
         assert_eq!(node.dropped().next(), None);
     }
     cluster
 }
 
 fn check_crashes_and_compaction<P: NodeProtocol, A: Application<P>>(options: P::Options) {
-    let seeds = std::env::var("NODE_SEEDS").map_or(2, |seeds| seeds.parse().unwrap());
-    let mut crashes = 0;
-    for seed in 0..seeds {
+    let seed_count =
+        std::env::var("NODE_SEEDS").map_or(2, |seed_count| seed_count.parse().unwrap());
+    let mut crash_count = 0;
+    for seed in 0..seed_count {
         let baseline = run_scenario::<P, A>(options.clone(), seed, None);
         assert!(
             baseline
@@ -53,10 +54,13 @@ fn check_crashes_and_compaction<P: NodeProtocol, A: Application<P>>(options: P::
                 panic!("seed {seed}, crash point {point}");
             };
             assert!(cluster.crash_points.passed_count.get() > point);
-            crashes += 1;
+            crash_count += 1;
         }
     }
-    println!("{}: {crashes} crash points in {seeds} seeds", P::NAME);
+    println!(
+        "{}: {crash_count} crash points in {seed_count} seeds",
+        P::NAME
+    );
 
     let mut cluster = Cluster::<P, A>::new(options, 0, None);
     cluster.complete_operations(300);

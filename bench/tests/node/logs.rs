@@ -30,7 +30,7 @@ fn change_membership<P: Log>(
     is_done: impl Fn(Membership) -> bool,
 ) {
     cluster.run_until("the membership change", |cluster| {
-        let nodes = cluster.running.values_mut().map(|(node, _)| node);
+        let nodes = cluster.running_nodes.values_mut().map(|(node, _)| node);
         for leader in nodes.filter(|node| node.leader() == Some(node.id())) {
             if leader.committed_members().is_some_and(&is_done) {
                 return true;
@@ -43,7 +43,7 @@ fn change_membership<P: Log>(
 
 fn has_dropped<P: Log>(cluster: &Cluster<P, CommandList>, reason: &DropReason) -> bool {
     let mut drops = cluster
-        .running
+        .running_nodes
         .values()
         .flat_map(|(node, _)| node.dropped());
     drops.any(|(_, _, other)| other == reason)
@@ -57,7 +57,7 @@ fn replace_store<P: Log>(options: P::Options, crash_after: Option<u64>) -> u64 {
     let member = node.member();
     assert_eq!(node.committed_members(), None);
     cluster
-        .running
+        .running_nodes
         .insert(replaced_node, (node, CommandList::default()));
     cluster.complete_operations(2);
     assert!(has_dropped(&cluster, &DropReason::ReceiverReplaced));
@@ -82,7 +82,7 @@ fn replace_store<P: Log>(options: P::Options, crash_after: Option<u64>) -> u64 {
     );
     cluster.converge();
     // The new store is now needed for a majority.
-    cluster.running.remove(&leader);
+    cluster.running_nodes.remove(&leader);
     cluster.restart(replaced_node);
     cluster.complete_operations(2);
     cluster.converge();
@@ -98,7 +98,7 @@ fn a_lost_store_is_replaced_despite_any_crash<P: Log>() {
 
 fn a_wiped_node_completes_no_quorum<P: Log>() {
     let (mut cluster, leader, wiped_node) = start_cluster::<P>(P::Options::default(), 1);
-    cluster.running.clear();
+    cluster.running_nodes.clear();
     cluster.replace_store(wiped_node);
     cluster.restart(wiped_node);
     cluster.restart(leader);
@@ -106,7 +106,7 @@ fn a_wiped_node_completes_no_quorum<P: Log>() {
     assert!(has_dropped(&cluster, &DropReason::SenderReplaced));
     assert!(
         cluster
-            .running
+            .running_nodes
             .values()
             .all(|(node, _)| node.leader().is_none())
     );
@@ -121,14 +121,14 @@ fn a_deposed_leader_resolves_its_proposals<P: Log>() {
         cluster.complete_operations(1);
         cluster.converge();
         let leader = cluster.node(NodeId(1)).leader().unwrap();
-        cluster.isolated = Some(leader);
+        cluster.isolated_node = Some(leader);
         cluster.submit();
         cluster.run_ticks(200);
-        assert_eq!(cluster.running[&leader].1.proposals.len(), 2);
+        assert_eq!(cluster.running_nodes[&leader].1.proposals.len(), 2);
         cluster.complete_operations(100);
-        cluster.isolated = None;
+        cluster.isolated_node = None;
         cluster.converge();
-        assert!(cluster.running[&leader].1.proposals.is_empty());
+        assert!(cluster.running_nodes[&leader].1.proposals.is_empty());
         assert_eq!(cluster.history.unknown_outcomes, expected_unknown);
         assert!(cluster.history.reads > 0);
     }
@@ -136,27 +136,27 @@ fn a_deposed_leader_resolves_its_proposals<P: Log>() {
 
 fn a_snapshot_carries_only_the_committed_membership<P: Log>() {
     let (mut cluster, leader, lagging_node) = start_cluster::<P>(P::Options::default(), 3);
-    cluster.isolated = Some(lagging_node);
+    cluster.isolated_node = Some(lagging_node);
     cluster.complete_operations(200);
     cluster.run_ticks(20);
     // The leader takes a snapshot while it has a change that will never be committed.
-    cluster.running.remove(&lagging_node);
-    cluster.isolated = Some(leader);
-    let (node, list) = cluster.running.get_mut(&leader).unwrap();
+    cluster.running_nodes.remove(&lagging_node);
+    cluster.isolated_node = Some(leader);
+    let (node, command_list) = cluster.running_nodes.get_mut(&leader).unwrap();
     node.change_members(
         Token(0),
         [MemberChange::Remove(NodeId(6 - leader.0 - lagging_node.0))],
     );
-    node.snapshot(list.state()).unwrap();
+    node.snapshot(command_list.state()).unwrap();
     cluster.run_ticks(2);
-    cluster.running.retain(|id, _| *id == leader);
-    cluster.isolated = None;
+    cluster.running_nodes.retain(|id, _| *id == leader);
+    cluster.isolated_node = None;
     cluster.restart(lagging_node);
     cluster.run_ticks(1);
-    let restores = cluster.history.restores;
+    let restores_before = cluster.history.restores;
     for _ in 0..1_000 {
         cluster.run_ticks(1);
-        if cluster.history.restores > restores {
+        if cluster.history.restores > restores_before {
             return assert_eq!(
                 cluster
                     .node(lagging_node)

@@ -51,8 +51,11 @@ fn a_store_opens_only_for_its_own_node_and_settings() {
         open(2, store.clone()),
         Err(NodeError::ForeignStore { .. })
     ));
-    let as_raft = raft::Node::open(NodeId(1), store.clone(), raft::Options::default());
-    assert!(matches!(as_raft, Err(NodeError::ForeignStore { .. })));
+    let raft_open_result = raft::Node::open(NodeId(1), store.clone(), raft::Options::default());
+    assert!(matches!(
+        raft_open_result,
+        Err(NodeError::ForeignStore { .. })
+    ));
     let recreate_result = Node::create(NodeId(1), &MEMBERS, store.clone(), Options::default());
     assert!(matches!(recreate_result, Err(NodeError::UsedStore)));
     let reopen_result = Node::open(NodeId(1), store.clone(), other_quorums());

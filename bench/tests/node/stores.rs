@@ -10,10 +10,10 @@ use std::cell::Cell;
 #[test]
 fn the_built_in_stores_conform() {
     check_store(|| Ok(MemoryStore::new()), Ok).unwrap();
-    let (root, count) = (tempfile::tempdir().unwrap(), Cell::new(0));
-    let newest_dir = || root.path().join(count.get().to_string());
+    let (root, store_count) = (tempfile::tempdir().unwrap(), Cell::new(0));
+    let newest_dir = || root.path().join(store_count.get().to_string());
     let create = || {
-        count.set(count.get() + 1);
+        store_count.set(store_count.get() + 1);
         WalStore::create(newest_dir())
     };
     let reopen = |store| {
@@ -80,9 +80,10 @@ impl Store for BrokenStore {
         }
         Ok(blocks)
     }
-    fn append(&mut self, number: u64, block: &[u8]) -> Result<(), StoreError> {
+    fn append(&mut self, block_number: u64, block: &[u8]) -> Result<(), StoreError> {
         let truncated_block = block.get(..65_535).filter(|_| self.1 == Bug::ShortColumn);
-        self.0.append(number, truncated_block.unwrap_or(block))
+        self.0
+            .append(block_number, truncated_block.unwrap_or(block))
     }
     fn release(&mut self, before: u64) -> Result<(), StoreError> {
         match self.1 {

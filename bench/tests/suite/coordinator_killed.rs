@@ -5,10 +5,10 @@ use consensus_core::contract::atomic_commit::Outcome;
 use expect_test::expect_file;
 use std::time::Duration;
 
-fn protocol_results(index: usize, partition: bool) -> Vec<Cell> {
+fn protocol_results(protocol_index: usize, is_partitioned: bool) -> Vec<Cell> {
     let rows = rows().expect("every run gets to its step");
-    let rows = rows.iter().filter(|row| row.partition == partition);
-    rows.filter_map(|row| row.cells[index]).collect()
+    let rows = rows.iter().filter(|row| row.partition == is_partitioned);
+    rows.filter_map(|row| row.cells[protocol_index]).collect()
 }
 
 fn is_blocked(cell: &Cell) -> bool {
@@ -28,9 +28,15 @@ fn th15_the_killed_coordinator_table_matches_the_expected_file() {
 /// \[Skeen81\]: between the vote and the outcome two-phase commit cannot end without its coordinator.
 #[test]
 fn two_phase_commit_blocks_and_stays_atomic() {
-    let connected = protocol_results(0, false);
-    assert_eq!(connected.iter().filter(|cell| is_blocked(cell)).count(), 3);
-    let all_cells = connected.into_iter().chain(protocol_results(0, true));
+    let connected_cells = protocol_results(0, false);
+    assert_eq!(
+        connected_cells
+            .iter()
+            .filter(|cell| is_blocked(cell))
+            .count(),
+        3
+    );
+    let all_cells = connected_cells.into_iter().chain(protocol_results(0, true));
     assert!(
         all_cells
             .into_iter()
@@ -42,11 +48,21 @@ fn two_phase_commit_blocks_and_stays_atomic() {
 /// partition makes it diverge.
 #[test]
 fn classic_three_phase_commit_never_blocks_and_diverges_under_a_partition() {
-    let (connected, partitioned) = (protocol_results(1, false), protocol_results(1, true));
-    assert!(!connected.iter().chain(&partitioned).any(is_blocked));
-    assert!(connected.iter().all(|cell| cell.ending != Ending::Diverged));
+    let (connected_cells, partitioned_cells) =
+        (protocol_results(1, false), protocol_results(1, true));
     assert!(
-        partitioned
+        !connected_cells
+            .iter()
+            .chain(&partitioned_cells)
+            .any(is_blocked)
+    );
+    assert!(
+        connected_cells
+            .iter()
+            .all(|cell| cell.ending != Ending::Diverged)
+    );
+    assert!(
+        partitioned_cells
             .iter()
             .any(|cell| cell.ending == Ending::Diverged)
     );
@@ -55,10 +71,11 @@ fn classic_three_phase_commit_never_blocks_and_diverges_under_a_partition() {
 /// \[KeidarDolev98\]: nodes in a quorum finish, and no two nodes diverge.
 #[test]
 fn quorum_mode_blocks_the_minority_alone() {
-    let (connected, partitioned) = (protocol_results(2, false), protocol_results(2, true));
-    assert!(!connected.iter().any(is_blocked));
-    assert!(partitioned.iter().all(|cell| cell.locks <= 1));
-    let all_cells = connected.iter().chain(&partitioned);
+    let (connected_cells, partitioned_cells) =
+        (protocol_results(2, false), protocol_results(2, true));
+    assert!(!connected_cells.iter().any(is_blocked));
+    assert!(partitioned_cells.iter().all(|cell| cell.locks <= 1));
+    let all_cells = connected_cells.iter().chain(&partitioned_cells);
     assert!(
         all_cells
             .into_iter()
@@ -70,19 +87,20 @@ fn quorum_mode_blocks_the_minority_alone() {
 /// before stay valid.
 #[test]
 fn a_replicated_coordinator_blocks_only_nodes_that_its_group_cannot_reach() {
-    let (connected, partitioned) = (protocol_results(3, false), protocol_results(3, true));
+    let (connected_cells, partitioned_cells) =
+        (protocol_results(3, false), protocol_results(3, true));
     let time_limit = Duration::from_secs(1);
     assert!(
-        connected
+        connected_cells
             .iter()
             .all(|cell| !is_blocked(cell) && cell.blocked < time_limit)
     );
-    assert!(partitioned.iter().all(|cell| cell.locks <= 1));
+    assert!(partitioned_cells.iter().all(|cell| cell.locks <= 1));
     // The three steps before the decision: one prepare was sent, all prepares were sent, all
     // participants have voted.
     let is_aborted = |cell: &&Cell| cell.ending == Ending::Ended(Outcome::Abort);
-    assert_eq!(connected.iter().filter(is_aborted).count(), 3);
-    let all_cells = connected.iter().chain(&partitioned);
+    assert_eq!(connected_cells.iter().filter(is_aborted).count(), 3);
+    let all_cells = connected_cells.iter().chain(&partitioned_cells);
     assert!(
         all_cells
             .into_iter()

@@ -13,20 +13,20 @@ const END_MARKER: &str = "<!-- end of the cost sheet -->\n";
 
 #[test]
 fn readme_cost_sheet_matches_the_simulator() {
-    let readme = concat!(env!("CARGO_MANIFEST_DIR"), "/../README.md");
-    let text = fs::read_to_string(readme).unwrap();
+    let readme_path = concat!(env!("CARGO_MANIFEST_DIR"), "/../README.md");
+    let text = fs::read_to_string(readme_path).unwrap();
     let (before, rest) = text.split_once(BEGIN_MARKER).expect("it has its place");
-    let (published, after) = rest.split_once(END_MARKER).expect("its place has an end");
+    let (published_sheet, after) = rest.split_once(END_MARKER).expect("its place has an end");
     let sheet = bench::cost::markdown::<Shipped>().unwrap();
     if env::var_os("UPDATE_EXPECT").is_some() {
         fs::write(
-            readme,
+            readme_path,
             format!("{before}{BEGIN_MARKER}\n{sheet}\n{END_MARKER}{after}"),
         )
         .unwrap();
     } else {
         assert_eq!(
-            published.trim(),
+            published_sheet.trim(),
             sheet.trim(),
             "UPDATE_EXPECT=1 rewrites it"
         );

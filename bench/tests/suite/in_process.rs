@@ -80,11 +80,12 @@ async fn run_client(nodes: Vec<Handle>, client: u32, recorder: Recorder) {
     for sequence in 1..=OPERATIONS {
         let operation = operation(client, sequence);
         let body = kv::encode(&operation);
-        let pending = recorder.tick(|history, now| history.invoke(client, now, operation));
+        let pending_operation =
+            recorder.tick(|history, now| history.invoke(client, now, operation));
         let response = call_until_final(&nodes, &mut node_index, client, sequence, body).await;
         recorder.tick(|history, now| match response {
             Answer::Done(outcome) => {
-                history.answer(pending, now, Wire::decode(outcome).unwrap());
+                history.answer(pending_operation, now, Wire::decode(outcome).unwrap());
             }
             Answer::Refused(refusal) => panic!("nothing failed, and yet: {refusal}"),
             Answer::Unknown => {}

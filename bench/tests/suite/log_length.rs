@@ -37,16 +37,16 @@ struct Segment {
 
 /// The segments of one group, oldest first, and how many there have been.
 #[derive(Clone, Default)]
-struct Log(Arc<Mutex<(VecDeque<Segment>, usize)>>);
+struct SegmentList(Arc<Mutex<(VecDeque<Segment>, usize)>>);
 
-impl Log {
+impl SegmentList {
     fn lock(&self) -> MutexGuard<'_, (VecDeque<Segment>, usize)> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 struct SegmentedDisk<C> {
-    log: Log,
+    log: SegmentList,
     completion: C,
 }
 
@@ -147,7 +147,7 @@ where
 {
     let parts = runtime::parts::<A>(1, &A::Options::default(), &Options::default());
     let mut parts = parts.into_iter().next().expect("one node");
-    let log = Log::default();
+    let log = SegmentList::default();
     parts.disk = Box::new(SegmentedDisk {
         log: log.clone(),
         completion: parts.reports.completion(),
@@ -157,14 +157,14 @@ where
         ..Limits::default()
     };
     let service = LogService::new(parts.node, KeyValue::default(), limits);
-    let keeper = Arc::new(CountingStore {
+    let snapshot_store = Arc::new(CountingStore {
         reports: SnapshotReports::default(),
         saved_count: Mutex::default(),
         size: state_bytes,
     });
     let snapshots = Snapshots {
-        reports: keeper.reports.clone(),
-        keeper: keeper.clone(),
+        reports: snapshot_store.reports.clone(),
+        keeper: snapshot_store.clone(),
     };
     let node = runtime::start_on(
         parts,
@@ -190,7 +190,7 @@ where
     }
     assert!(sequence + 100 > minutes * 60 * u64::from(writes_per_second));
     node.shutdown().await.expect("it stops in order");
-    let snapshots = *keeper
+    let snapshots = *snapshot_store
         .saved_count
         .lock()
         .unwrap_or_else(PoisonError::into_inner);
@@ -214,9 +214,9 @@ async fn an_idle_leader_does_not_fill_its_disk() {
 
 #[tokio::test(start_paused = true)]
 async fn short_commands_do_not_fill_the_disk_before_the_next_snapshot() {
-    let raft = run_for::<Raft>(20, 10, 1 << 10, 1 << 30).await;
-    let multipaxos = run_for::<MultiPaxos>(20, 10, 1 << 10, 1 << 30).await;
-    for stats in [raft, multipaxos] {
+    let raft_stats = run_for::<Raft>(20, 10, 1 << 10, 1 << 30).await;
+    let multipaxos_stats = run_for::<MultiPaxos>(20, 10, 1 << 10, 1 << 30).await;
+    for stats in [raft_stats, multipaxos_stats] {
         assert!(
             stats.segments_written > 100 && stats.max_segments <= RECLAIM_THRESHOLD_SEGMENTS + 4,
             "{stats:?}"

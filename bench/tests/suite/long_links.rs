@@ -63,16 +63,20 @@ async fn serves_on_links_of_any_length<A: Runnable>(round_trips: u32) {
     for one_way in [1, 40, 100, 150, 300].map(ms) {
         for node_count in [3, 5] {
             let distances = Distances::new(one_way);
-            let protocol = A::Options::default();
-            let nodes =
-                distant_cluster::<A>(node_count, &protocol, &Options::default(), &distances)
-                    .unwrap();
+            let protocol_options = A::Options::default();
+            let nodes = distant_cluster::<A>(
+                node_count,
+                &protocol_options,
+                &Options::default(),
+                &distances,
+            )
+            .unwrap();
             let latencies = timeout(Duration::from_secs(20), run_operations(&nodes, 10)).await;
             let latencies =
                 latencies.unwrap_or_else(|_| panic!("{}: {one_way:?} one way", A::NAME));
             let max_latency = 2 * one_way * round_trips + ms(5);
             assert!(
-                latencies.iter().all(|took| *took <= max_latency),
+                latencies.iter().all(|latency| *latency <= max_latency),
                 "{} at {one_way:?} one way: {latencies:?}",
                 A::NAME
             );
@@ -112,12 +116,12 @@ impl SlowDisk {
     fn new(completion: impl Completion, sync_time: Duration) -> Self {
         let (append_tx, mut append_rx) = mpsc::unbounded_channel::<(GroupId, Lsn)>();
         tokio::spawn(async move {
-            while let Some((group, mut last)) = append_rx.recv().await {
-                while let Ok((_, newer)) = append_rx.try_recv() {
-                    last = newer;
+            while let Some((group, mut last_lsn)) = append_rx.recv().await {
+                while let Ok((_, newer_lsn)) = append_rx.try_recv() {
+                    last_lsn = newer_lsn;
                 }
                 sleep(sync_time).await;
-                completion.durable(group, last);
+                completion.durable(group, last_lsn);
             }
         });
         Self(append_tx)
@@ -170,8 +174,8 @@ async fn multipaxos_serves_where_every_sync_takes_long() {
         idle_poll: Duration::ZERO,
         ..Options::default()
     };
-    let protocol = multipaxos::Options::default();
-    let parts = parts::<multipaxos::MultiPaxos>(3, &protocol, &options);
+    let protocol_options = multipaxos::Options::default();
+    let parts = parts::<multipaxos::MultiPaxos>(3, &protocol_options, &options);
     let nodes = parts.into_iter().map(|node_parts| {
         let others = node_parts
             .members
@@ -227,9 +231,14 @@ async fn wait_for_leader<A: Runnable>(nodes: &[&Running<A>]) -> (NodeId, u64) {
 
 /// There is one leader, and no node becomes a candidate after its election.
 async fn assert_leader_is_stable<A: Runnable>(distances: &Distances, node_count: u16) {
-    let protocol = A::Options::default();
-    let nodes =
-        distant_cluster::<A>(node_count, &protocol, &Options::default(), distances).unwrap();
+    let protocol_options = A::Options::default();
+    let nodes = distant_cluster::<A>(
+        node_count,
+        &protocol_options,
+        &Options::default(),
+        distances,
+    )
+    .unwrap();
     let all_nodes: Vec<_> = nodes.iter().collect();
     wait_for_leader(&all_nodes).await;
     // A better placed node may take over during this time.
@@ -263,15 +272,15 @@ async fn nodes_at_different_distances_keep_one_leader() {
 
 #[tokio::test(start_paused = true)]
 async fn five_regions_keep_one_leader() {
-    let planet = Distances::new(ms(1));
+    let distances = Distances::new(ms(1));
     for a in 0..5 {
         for b in 0..a {
             let one_way = bench::planet::round_trip(a, b) / 2;
-            planet.set(NodeId(a as u16 + 1), NodeId(b as u16 + 1), Some(one_way));
+            distances.set(NodeId(a as u16 + 1), NodeId(b as u16 + 1), Some(one_way));
         }
     }
-    assert_leader_is_stable::<raft::Raft>(&planet, 5).await;
-    assert_leader_is_stable::<multipaxos::MultiPaxos>(&planet, 5).await;
+    assert_leader_is_stable::<raft::Raft>(&distances, 5).await;
+    assert_leader_is_stable::<multipaxos::MultiPaxos>(&distances, 5).await;
 }
 
 /// Timeouts follow the links between voters, which are short here. The learner's responses take
@@ -282,18 +291,19 @@ async fn a_distant_learner_becomes_a_voter() {
     for voter in 1..=3 {
         distances.set(NodeId(voter), NodeId(4), Some(ms(75)));
     }
-    let protocol = multipaxos::Options {
+    let protocol_options = multipaxos::Options {
         learners: 1,
         ..multipaxos::Options::default()
     };
     let options = Options::default();
     let nodes =
-        distant_cluster::<multipaxos::MultiPaxos>(4, &protocol, &options, &distances).unwrap();
+        distant_cluster::<multipaxos::MultiPaxos>(4, &protocol_options, &options, &distances)
+            .unwrap();
     let voters: Vec<_> = nodes[..3].iter().collect();
     let handles = handles(&nodes);
     wait_for_leader(&voters).await;
     sleep(Duration::from_secs(3)).await;
-    let promoted = async {
+    let promote_learner = async {
         loop {
             let (leader, _) = wait_for_leader(&voters).await;
             let promotion = Manage::Change(vec![MemberChange::Promote(NodeId(4))]);
@@ -304,15 +314,16 @@ async fn a_distant_learner_becomes_a_voter() {
             }
         }
     };
-    let promoted = timeout(Duration::from_secs(10), promoted).await;
-    assert!(promoted.is_ok(), "it counts as too far behind");
+    let promotion_result = timeout(Duration::from_secs(10), promote_learner).await;
+    assert!(promotion_result.is_ok(), "it counts as too far behind");
 }
 
 /// The round-trip time between all nodes rises abruptly, and then falls again.
 async fn assert_adapts_to_latency_changes<A: Runnable>() {
     let distances = Distances::new(ms(1));
-    let protocol = A::Options::default();
-    let nodes = distant_cluster::<A>(3, &protocol, &Options::default(), &distances).unwrap();
+    let protocol_options = A::Options::default();
+    let nodes =
+        distant_cluster::<A>(3, &protocol_options, &Options::default(), &distances).unwrap();
     run_operations(&nodes, 3).await;
     let links = [(1, 2), (1, 3), (2, 3)];
     for one_way in [300, 1, 300, 1].map(ms) {
@@ -341,8 +352,9 @@ async fn a_sudden_change_of_the_links_ends_in_one_election() {
 /// On short links a dead leader is replaced within the timeouts that are configured.
 async fn assert_leader_is_replaced_within<A: Runnable>(timeout: Duration) {
     let distances = Distances::new(ms(1));
-    let protocol = A::Options::default();
-    let mut nodes = distant_cluster::<A>(3, &protocol, &Options::default(), &distances).unwrap();
+    let protocol_options = A::Options::default();
+    let mut nodes =
+        distant_cluster::<A>(3, &protocol_options, &Options::default(), &distances).unwrap();
     run_operations(&nodes, 3).await;
     let all_nodes: Vec<_> = nodes.iter().collect();
     let killed_leader = wait_for_leader(&all_nodes).await.0;
@@ -375,9 +387,9 @@ fn put(value: &'static str) -> bytes::Bytes {
 
 /// A leader far from the other four stretches its timeouts; its successors, near each other, do
 /// not. When it is partitioned, it must not serve lease reads after another node has been elected.
-async fn no_read_is_stale<A: Runnable>(protocol: &A::Options) {
+async fn no_read_is_stale<A: Runnable>(protocol_options: &A::Options) {
     let distances = Distances::new(ms(1));
-    let nodes = distant_cluster::<A>(5, protocol, &Options::default(), &distances).unwrap();
+    let nodes = distant_cluster::<A>(5, protocol_options, &Options::default(), &distances).unwrap();
     distances.set(NodeId(1), NodeId(5), Some(ms(300)));
     let all_nodes: Vec<_> = nodes.iter().collect();
     let handles = handles(&nodes);
@@ -434,14 +446,14 @@ async fn no_read_is_stale<A: Runnable>(protocol: &A::Options) {
 
 #[tokio::test(start_paused = true)]
 async fn a_lease_outlasts_no_successor_whose_timeouts_are_shorter() {
-    let raft = raft::Options {
+    let raft_options = raft::Options {
         lease_percent: Some(90),
         ..raft::Options::default()
     };
-    no_read_is_stale::<raft::Raft>(&raft).await;
-    let multipaxos = multipaxos::Options {
+    no_read_is_stale::<raft::Raft>(&raft_options).await;
+    let multipaxos_options = multipaxos::Options {
         lease: Some(ms(150)),
         ..multipaxos::Options::default()
     };
-    no_read_is_stale::<multipaxos::MultiPaxos>(&multipaxos).await;
+    no_read_is_stale::<multipaxos::MultiPaxos>(&multipaxos_options).await;
 }

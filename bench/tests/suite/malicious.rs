@@ -40,7 +40,7 @@ struct Node<A: Algorithm> {
     protocol: A,
     effects: Effects<A>,
     gate: Gate,
-    durable: Option<Lsn>,
+    durable_lsn: Option<Lsn>,
     last_lsn: Lsn,
     timers: Vec<(A::Timer, Duration)>,
 }
@@ -67,7 +67,7 @@ impl<A: Algorithm> Node<A> {
             protocol,
             effects: Effects::new(last_lsn),
             gate: Gate::new(last_lsn),
-            durable: None,
+            durable_lsn: None,
             last_lsn,
             timers: Vec::new(),
         }
@@ -78,8 +78,8 @@ impl<A: Algorithm> Node<A> {
             messages: Vec::new(),
             events: Vec::new(),
         };
-        let durable = self.durable.take().map(Input::Durable);
-        for input in durable.into_iter().chain(input) {
+        let durable_lsn = self.durable_lsn.take().map(Input::Durable);
+        for input in durable_lsn.into_iter().chain(input) {
             self.protocol.handle(now, input, &mut self.effects);
         }
         self.protocol.flush(now, &mut self.effects);
@@ -88,7 +88,7 @@ impl<A: Algorithm> Node<A> {
             let (last_lsn, _, records) = self.effects.take_records();
             drop(records);
             self.gate.open(last_lsn, &mut self.effects, &mut out);
-            (self.durable, self.last_lsn) = (Some(last_lsn), last_lsn);
+            (self.durable_lsn, self.last_lsn) = (Some(last_lsn), last_lsn);
         }
         for (timer, delay) in self.effects.take_timers() {
             self.timers.retain(|(pending, _)| *pending != timer);
@@ -122,7 +122,7 @@ fn record<A: Algorithm, L: Load<A>>() -> Recording<A> {
     };
     let mut nodes: Vec<Node<A>> = members.iter().map(start).collect();
     let mut inboxes: Vec<VecDeque<Input<A>>> = (0..3).map(|_| [Input::Start].into()).collect();
-    let (mut load, mut proposed) = (L::new(3), 0);
+    let (mut load, mut proposed_count) = (L::new(3), 0);
     let mut recording = Recording {
         states: Vec::new(),
         messages: BTreeMap::new(),
@@ -132,8 +132,8 @@ fn record<A: Algorithm, L: Load<A>>() -> Recording<A> {
         let node_index = step % 3;
         let node = &mut nodes[node_index];
         let input = inboxes[node_index].pop_front();
-        if input.is_some() || node.durable.is_some() {
-            if node.durable.is_none()
+        if input.is_some() || node.durable_lsn.is_some() {
+            if node.durable_lsn.is_none()
                 && step % 7 < 3
                 && recording.states.len() < MAX_RECORDED_STATES
             {
@@ -166,12 +166,12 @@ fn record<A: Algorithm, L: Load<A>>() -> Recording<A> {
                 }));
             }
         }
-        let idle = inboxes.iter().all(VecDeque::is_empty);
-        if !idle || nodes.iter().any(|node| node.durable.is_some()) {
+        let is_idle = inboxes.iter().all(VecDeque::is_empty);
+        if !is_idle || nodes.iter().any(|node| node.durable_lsn.is_some()) {
             continue;
         }
-        if load.is_ready() && proposed < 40 {
-            proposed += 1;
+        if load.is_ready() && proposed_count < 40 {
+            proposed_count += 1;
             load.propose(1, &mut |to, request| {
                 inboxes[usize::from(to.0) - 1].push_back(Input::Request(request));
             });
@@ -213,8 +213,8 @@ fn forge_variants(bytes: &[u8]) -> Vec<Vec<u8>> {
             .iter()
             .position(|byte| byte & 0x80 == 0)
             .map_or(1, |n| n + 1);
-        for number in EXTREME_VARINTS {
-            variants.push([&bytes[..offset], number, &rest[length..]].concat());
+        for varint in EXTREME_VARINTS {
+            variants.push([&bytes[..offset], varint, &rest[length..]].concat());
         }
     }
     variants

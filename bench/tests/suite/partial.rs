@@ -27,7 +27,9 @@ fn multipaxos_continues_in_every_case_of_partial_connectivity() {
         let verdict = fail::<MultiPaxos>(shape, &options).expect("no invariant breaks");
         print_row(shape, "multipaxos", verdict);
         assert!(
-            verdict.progress.is_some_and(|after| after <= 4 * timeout),
+            verdict
+                .progress
+                .is_some_and(|elapsed| elapsed <= 4 * timeout),
             "{verdict:?}"
         );
         assert!(verdict.epochs <= 2, "{shape}: {verdict:?}");
@@ -49,9 +51,11 @@ fn multipaxos_continues_in_every_case_of_partial_connectivity() {
 #[test]
 fn the_end_of_a_chain_commits_after_two_delays() {
     let options = multipaxos::Options::default();
-    let multipaxos = fail::<MultiPaxos>(Shape::Chain, &options).expect("no invariant breaks");
-    let raft = fail::<Raft>(Shape::Chain, &raft::Options::default()).expect("no invariant breaks");
-    for verdict in [multipaxos, raft] {
+    let multipaxos_verdict =
+        fail::<MultiPaxos>(Shape::Chain, &options).expect("no invariant breaks");
+    let raft_verdict =
+        fail::<Raft>(Shape::Chain, &raft::Options::default()).expect("no invariant breaks");
+    for verdict in [multipaxos_verdict, raft_verdict] {
         let delays = verdict.progress.as_ref().map(Duration::as_millis);
         assert_eq!(delays, Some(2), "{verdict:?}");
     }

@@ -26,18 +26,21 @@ fn measure_idle_cost(prepare: Option<fn(&mut OverRaft)>) -> Idle {
 
 #[test]
 fn an_idle_coordinator_costs_next_to_nothing() {
-    let (awake, quiescent) = (
+    let (awake_cost, quiescent_cost) = (
         measure_idle_cost(None),
         measure_idle_cost(Some(|machine| machine.may_rest(10))),
     );
-    println!("in ten minutes awake {awake:?}, resting {quiescent:?}");
-    assert!(awake.messages > 40_000 && awake.records > 400, "{awake:?}");
+    println!("in ten minutes awake {awake_cost:?}, resting {quiescent_cost:?}");
     assert!(
-        quiescent.messages <= 100 && quiescent.timers <= 100,
-        "{quiescent:?}"
+        awake_cost.messages > 40_000 && awake_cost.records > 400,
+        "{awake_cost:?}"
     );
-    let records_and_leader_changes = (quiescent.records, quiescent.leader_changes);
-    assert_eq!(records_and_leader_changes, (0, 0), "{quiescent:?}");
+    assert!(
+        quiescent_cost.messages <= 100 && quiescent_cost.timers <= 100,
+        "{quiescent_cost:?}"
+    );
+    let records_and_leader_changes = (quiescent_cost.records, quiescent_cost.leader_changes);
+    assert_eq!(records_and_leader_changes, (0, 0), "{quiescent_cost:?}");
 }
 
 /// Under all faults of the simulator.

@@ -97,17 +97,20 @@ fn only_a_machine_with_a_replica_elects_a_leader() {
         members.iter().filter(elects_leader).count()
     }
     for replicas in [1, 3] {
-        let coordinator = Options {
+        let coordinator_options = Options {
             replicas: Some(replicas),
             ..Options::default()
         };
-        let shards = sharded::Options {
+        let shard_options = sharded::Options {
             shards: 1,
             replicas: Some(replicas),
             ..sharded::Options::default()
         };
-        assert_eq!(count_electing_nodes::<OverRaft>(&coordinator), replicas);
-        assert_eq!(count_electing_nodes::<OverShards>(&shards), replicas);
+        assert_eq!(
+            count_electing_nodes::<OverRaft>(&coordinator_options),
+            replicas
+        );
+        assert_eq!(count_electing_nodes::<OverShards>(&shard_options), replicas);
     }
 }
 

@@ -82,7 +82,9 @@ impl OwnDisk {
     #[must_use]
     pub fn is_meant_by(&self, index: Index, member: &Member) -> bool {
         match member.disk == DiskId::default() {
-            true => self.unnamed_from.is_some_and(|first| index >= first),
+            true => self
+                .unnamed_from
+                .is_some_and(|first_index| index >= first_index),
             false => member.disk == self.id,
         }
     }
@@ -97,13 +99,13 @@ impl OwnDisk {
     /// The standing of this disk in a log.
     ///
     /// `history` gives the memberships that the log holds, oldest first, each with its index. The
-    /// log is committed up to `committed`.
+    /// log is committed up to `commit_index`.
     #[must_use]
     pub fn standing<'a>(
         &self,
         node: NodeId,
         history: impl IntoIterator<Item = (Index, &'a Membership)>,
-        committed: Index,
+        commit_index: Index,
     ) -> Standing {
         let mut standing = match (self.is_initial(), self.is_first_disk) {
             (true, _) => Standing::Initial,
@@ -115,7 +117,7 @@ impl OwnDisk {
             let was_added = |member: &&Member| !self.is_initial() || member.disk == self.id;
             let member = members.find(node).filter(was_added);
             if member.is_some_and(|member| self.is_meant_by(index, member)) {
-                standing = Standing::Added(match index <= committed {
+                standing = Standing::Added(match index <= commit_index {
                     true => index,
                     // This entry may be overwritten, so its index proves nothing.
                     false => standing.listed_at(),

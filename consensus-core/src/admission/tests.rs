@@ -46,8 +46,8 @@ fn with_peer_as_learner(disk: DiskId) -> Membership {
     }
 }
 
-fn roster(members: Membership, index: u64, committed: u64) -> Roster {
-    Roster::new(Index(index), members, Index(committed), Initial)
+fn roster(members: Membership, index: u64, commit_index: u64) -> Roster {
+    Roster::new(Index(index), members, Index(commit_index), Initial)
 }
 
 fn added_claim(disk: DiskId, index: u64) -> Claim {
@@ -129,21 +129,24 @@ fn an_uncommitted_membership_at_a_higher_index_does_not_outrank_a_claim() {
 
 #[test]
 fn an_earlier_disk_is_rejected_once_a_later_one_was_seen() {
-    let (second, third) = (added_claim(SECOND_DISK, 30), added_claim(THIRD_DISK, 50));
+    let (second_claim, third_claim) = (added_claim(SECOND_DISK, 30), added_claim(THIRD_DISK, 50));
     for lagging_receiver in [
         roster(with_peer_as_voter(UNNAMED), 0, 5),
         roster(with_peer_as_voter(SECOND_DISK), 30, 35),
     ] {
-        assert_eq!(admit_peer(&lagging_receiver, &third, Some(&second)), Ok(()));
         assert_eq!(
-            admit_peer(&lagging_receiver, &second, Some(&third)),
+            admit_peer(&lagging_receiver, &third_claim, Some(&second_claim)),
+            Ok(())
+        );
+        assert_eq!(
+            admit_peer(&lagging_receiver, &second_claim, Some(&third_claim)),
             Err(OtherDisk)
         );
         assert_eq!(
             admit_peer(
                 &lagging_receiver,
                 &added_claim(SECOND_DISK, 50),
-                Some(&third)
+                Some(&third_claim)
             ),
             Err(OtherDisk)
         );
@@ -152,7 +155,7 @@ fn an_earlier_disk_is_rejected_once_a_later_one_was_seen() {
             admit_peer(
                 &lagging_receiver,
                 &added_claim(THIRD_DISK, 40),
-                Some(&third)
+                Some(&third_claim)
             ),
             Ok(())
         );
@@ -161,8 +164,8 @@ fn an_earlier_disk_is_rejected_once_a_later_one_was_seen() {
     assert_eq!(
         admit_peer(
             &roster(with_peer_as_learner(SECOND_DISK), 50, 50),
-            &second,
-            Some(&third)
+            &second_claim,
+            Some(&third_claim)
         ),
         Ok(())
     );
@@ -182,16 +185,18 @@ fn an_unnamed_learner_may_have_any_disk_until_it_may_vote() {
         ),
         Ok(())
     );
-    let mut joint = with_peer_as_learner(UNNAMED);
-    joint.outgoing = with_peer_as_voter(UNNAMED).voters;
-    let mut other_learner = with_peer_as_voter(UNNAMED);
-    other_learner.learners.push(member(NodeId(4), UNNAMED));
-    let may_vote = [
+    let mut joint_members = with_peer_as_learner(UNNAMED);
+    joint_members.outgoing = with_peer_as_voter(UNNAMED).voters;
+    let mut members_with_other_learner = with_peer_as_voter(UNNAMED);
+    members_with_other_learner
+        .learners
+        .push(member(NodeId(4), UNNAMED));
+    let voting_rosters = [
         roster(with_peer_as_learner(UNNAMED), 20, 19),
-        roster(joint, 20, 20),
-        roster(other_learner, 20, 20),
+        roster(joint_members, 20, 20),
+        roster(members_with_other_learner, 20, 20),
     ];
-    for roster in may_vote {
+    for roster in voting_rosters {
         assert_eq!(
             admit_peer(&roster, &blank_claim, None),
             Err(NotReadmitted),
@@ -240,7 +245,7 @@ fn without_a_membership_the_bootstrap_disk_decides() {
 
 #[test]
 fn every_shard_has_to_admit_a_machine_by_its_own_indexes() {
-    let shards = |standings: [Standing; 2], members: &Membership| {
+    let shard_rosters = |standings: [Standing; 2], members: &Membership| {
         let roster = |(log, standing)| Roster {
             log,
             standing,
@@ -248,11 +253,11 @@ fn every_shard_has_to_admit_a_machine_by_its_own_indexes() {
         };
         (1..).zip(standings).map(roster).collect::<Vec<_>>()
     };
-    let lagging_receiver = shards([Initial; 2], &with_peer_as_voter(SECOND_DISK));
+    let lagging_receiver = shard_rosters([Initial; 2], &with_peer_as_voter(SECOND_DISK));
     let admits = |standings| {
         let claim = Claim::of(
             OwnDisk::replacement(THIRD_DISK),
-            &shards(standings, &with_peer_as_voter(THIRD_DISK)),
+            &shard_rosters(standings, &with_peer_as_voter(THIRD_DISK)),
         );
         let result = admit(
             Some(&lagging_receiver),
@@ -300,16 +305,16 @@ fn an_unnamed_member_means_a_disk_from_the_entry_that_added_it() {
 #[test]
 fn a_disk_claims_only_committed_indexes() {
     let history = two_readmissions();
-    let standing = |disk: OwnDisk, length: usize, committed| {
+    let standing = |disk: OwnDisk, length: usize, commit_index| {
         let own_history = history[..length]
             .iter()
             .map(|(index, members)| (*index, members));
-        disk.standing(PEER, own_history, Index(committed))
+        disk.standing(PEER, own_history, Index(commit_index))
     };
-    let second = OwnDisk::replacement(SECOND_DISK);
-    assert_eq!(standing(second, 3, 19), Added(Index::ZERO));
-    assert_eq!(standing(second, 4, 29), Added(Index(20)));
-    assert_eq!(standing(second, 4, 30), Added(Index(30)));
+    let second_disk = OwnDisk::replacement(SECOND_DISK);
+    assert_eq!(standing(second_disk, 3, 19), Added(Index::ZERO));
+    assert_eq!(standing(second_disk, 4, 29), Added(Index(20)));
+    assert_eq!(standing(second_disk, 4, 30), Added(Index(30)));
     // An initial member that was added again under its disk ID.
     assert_eq!(
         standing(OwnDisk::initial(SECOND_DISK), 3, 20),
@@ -341,15 +346,15 @@ fn the_membership_of_a_service_stands_in_for_a_roster() {
 fn an_initial_disk_stays_initial_until_an_entry_names_it() {
     let standing =
         |disk: OwnDisk, members: Membership| disk.standing(PEER, [(Index(5), &members)], Index(5));
-    let initial = OwnDisk::initial(FIRST_DISK);
-    assert_eq!(standing(initial, with_peer_as_voter(UNNAMED)), Initial);
+    let initial_disk = OwnDisk::initial(FIRST_DISK);
+    assert_eq!(standing(initial_disk, with_peer_as_voter(UNNAMED)), Initial);
     assert_eq!(
-        standing(initial, with_peer_as_voter(FIRST_DISK)),
+        standing(initial_disk, with_peer_as_voter(FIRST_DISK)),
         Added(Index(5))
     );
-    let new_node = OwnDisk::new_node(FIRST_DISK);
+    let new_node_disk = OwnDisk::new_node(FIRST_DISK);
     assert_eq!(
-        standing(new_node, with_peer_as_voter(UNNAMED)),
+        standing(new_node_disk, with_peer_as_voter(UNNAMED)),
         Added(Index(5))
     );
 }

@@ -123,9 +123,9 @@ mod tests {
             ciborium::into_writer(value, &mut bytes).expect("memory takes it");
             ciborium::from_reader(bytes.as_slice()).expect("it was written just now")
         }
-        let tick = |leader_time| Tick {
+        let tick = |leader_time_ms| Tick {
             epoch: Epoch::of_term(3),
-            led: leader_time,
+            led: leader_time_ms,
         };
         let mut clock = LogClock::default();
         clock.advance(tick(5));
@@ -136,11 +136,11 @@ mod tests {
 
     fn time_after(ticks: &[(u64, u64)]) -> Duration {
         let mut clock = LogClock::default();
-        for (term, leader_time) in ticks {
-            let (epoch, leader_time) = (Epoch::of_term(*term), *leader_time);
+        for (term, leader_time_ms) in ticks {
+            let (epoch, leader_time_ms) = (Epoch::of_term(*term), *leader_time_ms);
             clock.advance(Tick {
                 epoch,
-                led: leader_time,
+                led: leader_time_ms,
             });
         }
         clock.now()
@@ -172,11 +172,11 @@ mod tests {
     #[test]
     fn a_clock_survives_a_snapshot() {
         let mut clock = LogClock::default();
-        for (term, leader_time) in [(3, 0), (3, 70), (u64::MAX, 2)] {
+        for (term, leader_time_ms) in [(3, 0), (3, 70), (u64::MAX, 2)] {
             let epoch = Epoch::of_term(term);
             clock.advance(Tick {
                 epoch,
-                led: leader_time,
+                led: leader_time_ms,
             });
         }
         let mut bytes = Vec::new();

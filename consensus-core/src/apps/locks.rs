@@ -360,12 +360,12 @@ mod tests {
                     nodes[request % 2].acquire(transaction_id(age), age, accounts[request].clone(), &mut verdicts);
                 }
                 while let Some(verdict) = verdicts.pop() {
-                    let ended = match verdict {
+                    let ended_transaction = match verdict {
                         Verdict::Granted(granted) if granted_once.insert(granted) => continue,
-                        Verdict::Granted(ended) | Verdict::Refused(ended) | Verdict::Wounded(ended) => ended,
+                        Verdict::Granted(ended_transaction) | Verdict::Refused(ended_transaction) | Verdict::Wounded(ended_transaction) => ended_transaction,
                     };
                     for node in &mut nodes {
-                        node.release(ended, &mut verdicts);
+                        node.release(ended_transaction, &mut verdicts);
                     }
                 }
                 assert_eq!(nodes.map(|node| node.waiting() + node.held()), [0, 0], "{policy:?}");

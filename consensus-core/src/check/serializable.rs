@@ -155,10 +155,10 @@ impl Graph<'_> {
         let mut text = String::from("no order explains: ");
         for (point, edge) in cycle {
             if let Some(entry) = self.entries.get(*point) {
-                let returned = entry.returned;
-                let returned = returned
+                let returned_text = entry.returned;
+                let returned_text = returned_text
                     .map_or_else(|| "unknown".into(), |returned_at| returned_at.to_string());
-                let span = format!("{} [{}, {returned}]", entry.element, entry.invoked);
+                let span = format!("{} [{}, {returned_text}]", entry.element, entry.invoked);
                 text.push_str(&span);
                 text.push_str(&match edge {
                     Edge::Key(key) => format!(" before (key {key}) "),
@@ -204,16 +204,16 @@ pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
     let mut longest_lists: BTreeMap<u64, &[u64]> = BTreeMap::new();
     for (key, list) in entries.iter().flat_map(|entry| &entry.read) {
         let longest_list = longest_lists.entry(*key).or_default();
-        let (short, long) = match list.len() > longest_list.len() {
+        let (shorter_list, longer_list) = match list.len() > longest_list.len() {
             true => (*longest_list, &list[..]),
             false => (&list[..], *longest_list),
         };
-        if !long.starts_with(short) {
+        if !longer_list.starts_with(shorter_list) {
             return Err(violation(format!(
-                "key {key} held {short:?}, and {long:?} at another time"
+                "key {key} held {shorter_list:?}, and {longer_list:?} at another time"
             )));
         }
-        *longest_list = long;
+        *longest_list = longer_list;
     }
     let mut graph = Graph {
         entries,
@@ -373,12 +373,13 @@ mod tests {
     #[test]
     fn a_transaction_that_reads_its_own_append_is_rejected() {
         for returned in [9, 0] {
-            let earlier = entry(1, (1, 2), &[1], &[]);
-            let valid = entry(2, (3, returned), &[1], &[(1, &[1])]);
+            let earlier_writer = entry(1, (1, 2), &[1], &[]);
+            let valid_entry = entry(2, (3, returned), &[1], &[(1, &[1])]);
             let reader = entry(3, (10, 11), &[], &[(1, &[1, 2])]);
-            assert_eq!(check(&[earlier.clone(), valid, reader]), Ok(3));
-            let invalid = entry(2, (3, returned), &[1], &[(1, &[1, 2])]);
-            let error = check(&[earlier, invalid]).expect_err("the history is invalid");
+            assert_eq!(check(&[earlier_writer.clone(), valid_entry, reader]), Ok(3));
+            let invalid_entry = entry(2, (3, returned), &[1], &[(1, &[1, 2])]);
+            let error =
+                check(&[earlier_writer, invalid_entry]).expect_err("the history is invalid");
             assert!(error.detail.contains("2 read its own append"), "{error}");
         }
         assert!(check(&[entry(1, (1, 9), &[1], &[(1, &[1])])]).is_err());

@@ -70,7 +70,7 @@ impl History {
         }
         for run in &mut self.runs {
             if run.kind() == EntryKind::Membership {
-                let place = Place {
+                let run_position = Place {
                     first: run.first(),
                     epoch: run.epoch(),
                     previous: run.previous(),
@@ -78,7 +78,7 @@ impl History {
                 };
                 let mut noop_entries = crate::log::Commands::default();
                 run.iter().for_each(|_| noop_entries.push(b""));
-                *run = noop_entries.place(place);
+                *run = noop_entries.place(run_position);
             }
         }
         self
@@ -90,16 +90,16 @@ mod tests {
     use super::*;
     use crate::{NodeId, contract::replicated_log::SnapshotId};
 
-    fn run(first: u64, payloads: &[&[u8]], kind: EntryKind) -> Run {
+    fn run(first_index: u64, payloads: &[&[u8]], kind: EntryKind) -> Run {
         let mut commands = crate::log::Commands::default();
         payloads.iter().for_each(|payload| commands.push(payload));
-        let place = Place {
-            first: Index(first),
+        let run_position = Place {
+            first: Index(first_index),
             epoch: Epoch::of_term(3),
             previous: Epoch::of_term(3),
             kind,
         };
-        commands.place(place)
+        commands.place(run_position)
     }
 
     fn manifest(index: u64) -> Manifest {

@@ -8,13 +8,13 @@ use crate::{
 use alloc::{collections::BTreeSet, vec::Vec};
 use bytes::Bytes;
 
-fn remove_member(list: &mut Vec<Member>, node: NodeId) -> Option<Member> {
-    let position = list.iter().position(|member| member.node == node)?;
-    Some(list.remove(position))
+fn remove_member(members: &mut Vec<Member>, node: NodeId) -> Option<Member> {
+    let position = members.iter().position(|member| member.node == node)?;
+    Some(members.remove(position))
 }
 
 impl Membership {
-    /// The membership after applying `changes` atomically. `caught_up` says whether a learner may
+    /// The membership after applying `changes` atomically. `is_caught_up` says whether a learner may
     /// be promoted, since a lagging voter would stall commits [Ongaro14 §4.2.1].
     ///
     /// # Errors
@@ -23,18 +23,18 @@ impl Membership {
     pub fn changed(
         &self,
         changes: &[MemberChange],
-        caught_up: impl Fn(NodeId) -> bool,
+        is_caught_up: impl Fn(NodeId) -> bool,
     ) -> Result<Self, Reason> {
         let mut new_membership = self.clone();
-        let members = self.nodes();
+        let member_ids = self.nodes();
         for change in changes {
             // If a node were removed and added in one step, its new disk would be mistaken for the
             // old member.
-            if matches!(change, MemberChange::AddLearner(member) if members.contains(&member.node))
+            if matches!(change, MemberChange::AddLearner(member) if member_ids.contains(&member.node))
             {
                 return Err(Reason::Impossible);
             }
-            new_membership.apply_change(change, &caught_up)?;
+            new_membership.apply_change(change, &is_caught_up)?;
         }
         new_membership.voters.sort_by_key(|member| member.node);
         new_membership.learners.sort_by_key(|member| member.node);
@@ -47,7 +47,7 @@ impl Membership {
     fn apply_change(
         &mut self,
         change: &MemberChange,
-        caught_up: &impl Fn(NodeId) -> bool,
+        is_caught_up: &impl Fn(NodeId) -> bool,
     ) -> Result<(), Reason> {
         let contains = |membership: &Self, node| {
             membership
@@ -65,7 +65,7 @@ impl Membership {
             }
             MemberChange::Promote(node) => {
                 let member = remove_member(&mut self.learners, *node).ok_or(Reason::Impossible)?;
-                if !caught_up(*node) {
+                if !is_caught_up(*node) {
                     return Err(Reason::TooFarBehind { node: *node });
                 }
                 self.voters.push(member);
@@ -140,8 +140,9 @@ impl Run {
         let entries = self
             .iter()
             .take(if is_membership_run { usize::MAX } else { 0 });
-        let indexed = entries.zip(self.first().0..);
-        indexed.filter_map(|(entry, index)| Some((Index(index), Membership::from_entry(entry)?)))
+        let indexed_entries = entries.zip(self.first().0..);
+        indexed_entries
+            .filter_map(|(entry, index)| Some((Index(index), Membership::from_entry(entry)?)))
     }
 }
 

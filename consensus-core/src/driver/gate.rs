@@ -26,8 +26,8 @@ pub trait Outlet<M, E> {
     /// Sends `message` to `to` without having waited for the disk. Override this to trace the
     /// reason; the default calls [`message`](Self::message).
     #[inline]
-    fn early_message(&mut self, to: NodeId, message: M, justification: Early) {
-        let _ = justification;
+    fn early_message(&mut self, to: NodeId, message: M, early_send_reason: Early) {
+        let _ = early_send_reason;
         self.message(to, message);
     }
     /// Delivers `event` to the application.
@@ -100,7 +100,7 @@ impl Gate {
         );
         hot_vec::drain_each(
             &mut effects.early_messages,
-            |(to, message, justification)| outlet.early_message(to, message, justification),
+            |(to, message, early_send_reason)| outlet.early_message(to, message, early_send_reason),
         );
         if effects.forced_lsn <= self.durable {
             // Every forced record is durable, so `open` has already delivered all earlier batches
@@ -133,17 +133,17 @@ impl Gate {
         effects: &mut Effects<P>,
         outlet: &mut impl Outlet<P::Message, P::Event>,
     ) {
-        let early_events = core::mem::take(&mut effects.early_event_count);
-        if early_events > 0 {
+        let early_event_count = core::mem::take(&mut effects.early_event_count);
+        if early_event_count > 0 {
             if effects.held_event_count > 0 {
                 // Events stay in order, so these early events wait for the held events of earlier
                 // batches, but not for the records of this batch.
-                self.extend_last_events(early_events);
-                effects.held_event_count += early_events;
+                self.extend_last_events(early_event_count);
+                effects.held_event_count += early_event_count;
             } else {
                 effects
                     .events
-                    .drain(..early_events)
+                    .drain(..early_event_count)
                     .for_each(|event| outlet.event(event));
             }
         }
@@ -162,16 +162,16 @@ impl Gate {
         effects.held_event_count = effects.events.len();
     }
 
-    /// Adds `early_events` to the newest batch that holds an event. Later batches hold none and
+    /// Adds `early_event_count` to the newest batch that holds an event. Later batches hold none and
     /// so have the same end offset, which must move as well.
     #[cold]
-    fn extend_last_events(&mut self, early_events: usize) {
+    fn extend_last_events(&mut self, early_event_count: usize) {
         let events_end = self.held_batches.back().map_or(0, |batch| batch.events_end);
         for batch in self.held_batches.iter_mut().rev() {
             if batch.events_end != events_end {
                 break;
             }
-            batch.events_end += early_events;
+            batch.events_end += early_event_count;
         }
     }
 

@@ -34,12 +34,12 @@ pub struct Stepper<P: Protocol> {
 }
 
 impl<P: Protocol> Stepper<P> {
-    /// Creates a stepper. `durable` is the LSN of the last record passed to [`Protocol::recover`].
+    /// Creates a stepper. `durable_lsn` is the LSN of the last record passed to [`Protocol::recover`].
     #[must_use]
-    pub const fn new(durable: Lsn) -> Self {
+    pub const fn new(durable_lsn: Lsn) -> Self {
         Self {
-            effects: Effects::new(durable),
-            gate: Gate::new(durable),
+            effects: Effects::new(durable_lsn),
+            gate: Gate::new(durable_lsn),
         }
     }
 

@@ -107,8 +107,8 @@ impl<T: Copy + Ord, D: Deadlines<T>> TimerQueue<T, D> {
     fn rebuild(&mut self) {
         let mut entries = core::mem::take(&mut self.heap).into_vec();
         entries.clear();
-        let pending = self.deadlines.entries();
-        entries.extend(pending.map(|(timer, deadline)| Reverse((deadline, timer))));
+        let pending_timers = self.deadlines.entries();
+        entries.extend(pending_timers.map(|(timer, deadline)| Reverse((deadline, timer))));
         self.heap = entries.into();
     }
 
@@ -165,14 +165,14 @@ impl<T: Copy + Ord> Timers<T> {
 
     /// All pending timers in the order in which they expire.
     pub fn iter(&self) -> impl Iterator<Item = (Time, T)> + '_ {
-        let pending = self
+        let pending_timers = self
             .queue
             .deadlines
             .entries()
             .map(|(timer, deadline)| (deadline, timer));
-        let mut pending: Vec<_> = pending.collect();
-        pending.sort_unstable();
-        pending.into_iter()
+        let mut pending_timers: Vec<_> = pending_timers.collect();
+        pending_timers.sort_unstable();
+        pending_timers.into_iter()
     }
 }
 
@@ -186,29 +186,29 @@ mod tests {
         fn timers_expire_as_they_were_last_set(
             steps in prop::collection::vec((0..4u8, 0..6u8, 0..8u64), 0..200),
         ) {
-            let (mut timers, mut expected) = (Timers::default(), Vec::new());
-            let mut hashed = TimerQueue::<u8>::default();
-            for (kind, timer, moment) in steps {
+            let (mut timers, mut expected_timers) = (Timers::default(), Vec::new());
+            let mut hashed_timers = TimerQueue::<u8>::default();
+            for (operation_kind, timer, moment) in steps {
                 let moment = Time::from_nanos(moment);
-                if kind == 0 {
-                    let is_due = expected.first().is_some_and(|(first, _)| *first <= moment);
-                    prop_assert_eq!(hashed.pop(moment), is_due.then(|| expected[0].1));
-                    prop_assert_eq!(timers.pop(moment), is_due.then(|| expected.remove(0).1));
+                if operation_kind == 0 {
+                    let is_due = expected_timers.first().is_some_and(|(first, _)| *first <= moment);
+                    prop_assert_eq!(hashed_timers.pop(moment), is_due.then(|| expected_timers[0].1));
+                    prop_assert_eq!(timers.pop(moment), is_due.then(|| expected_timers.remove(0).1));
                 } else {
-                    expected.retain(|(_, other)| *other != timer);
-                    if kind == 1 {
+                    expected_timers.retain(|(_, other)| *other != timer);
+                    if operation_kind == 1 {
                         timers.cancel(timer);
-                        hashed.cancel(timer);
+                        hashed_timers.cancel(timer);
                     } else {
                         timers.set(timer, moment);
-                        hashed.set(timer, moment);
-                        expected.push((moment, timer));
-                        expected.sort_unstable();
+                        hashed_timers.set(timer, moment);
+                        expected_timers.push((moment, timer));
+                        expected_timers.sort_unstable();
                     }
                 }
-                prop_assert_eq!(timers.next(), expected.first().map(|(moment, _)| *moment));
-                prop_assert_eq!(&timers.iter().collect::<Vec<_>>(), &expected);
-                prop_assert!(timers.queue.heap.len() <= 2 * expected.len() + 2);
+                prop_assert_eq!(timers.next(), expected_timers.first().map(|(moment, _)| *moment));
+                prop_assert_eq!(&timers.iter().collect::<Vec<_>>(), &expected_timers);
+                prop_assert!(timers.queue.heap.len() <= 2 * expected_timers.len() + 2);
             }
         }
     }

@@ -44,20 +44,20 @@ impl FromStr for FaultSpec {
 }
 
 fn parse_fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
-    let bad_arguments = |shape| FaultError::Arguments {
+    let bad_arguments = |example| FaultError::Arguments {
         given: text.to_string(),
         kind,
-        shape,
+        shape: example,
     };
-    let target = |shape| match text {
-        "" => Err(bad_arguments(shape)),
+    let parse_target = |example| match text {
+        "" => Err(bad_arguments(example)),
         text => text.parse::<Target>(),
     };
-    let without_arguments = |fault, shape| {
+    let without_arguments = |fault, example| {
         if text.is_empty() {
             Ok(fault)
         } else {
-            Err(bad_arguments(shape))
+            Err(bad_arguments(example))
         }
     };
     // Accept the letter `x` for `×`, which most keyboards lack.
@@ -86,17 +86,17 @@ fn parse_fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
             }
             Fault::Cut(a, b)
         }
-        FaultKind::Isolate => Fault::Isolate(target("isolate:2")?),
-        FaultKind::Deaf => Fault::Deaf(target("deaf:2")?),
-        FaultKind::Mute => Fault::Mute(target("mute:2")?),
-        FaultKind::Star => Fault::Star(target("star:2")?),
+        FaultKind::Isolate => Fault::Isolate(parse_target("isolate:2")?),
+        FaultKind::Deaf => Fault::Deaf(parse_target("deaf:2")?),
+        FaultKind::Mute => Fault::Mute(parse_target("mute:2")?),
+        FaultKind::Star => Fault::Star(parse_target("star:2")?),
         FaultKind::Chain => without_arguments(Fault::Chain, "chain")?,
-        FaultKind::Kill => Fault::Kill(target("kill:leader@3s")?),
-        FaultKind::Restart => Fault::Restart(target("restart:2@5s")?),
+        FaultKind::Kill => Fault::Kill(parse_target("kill:leader@3s")?),
+        FaultKind::Restart => Fault::Restart(parse_target("restart:2@5s")?),
         FaultKind::Powerloss => without_arguments(Fault::Powerloss, "powerloss@3s")?,
-        FaultKind::Pause => Fault::Pause(target("pause:leader@3s+1s")?),
+        FaultKind::Pause => Fault::Pause(parse_target("pause:leader@3s+1s")?),
         FaultKind::Slow => match split_at_times_sign() {
-            None => Fault::Slow(target("slow:2×10")?, 10),
+            None => Fault::Slow(parse_target("slow:2×10")?, 10),
             Some((target, factor)) => match factor.parse() {
                 Ok(factor) if factor > 0 => Fault::Slow(target.parse()?, factor),
                 _ => return Err(bad_arguments("slow:2×10")),
@@ -105,8 +105,8 @@ fn parse_fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
         FaultKind::Skew => {
             parse_skew(text).ok_or_else(|| bad_arguments("skew:2+50ms (gained per second)"))??
         }
-        FaultKind::Torn => Fault::Torn(target("torn:2")?),
-        FaultKind::Lost => Fault::Lost(target("lost:2")?),
+        FaultKind::Torn => Fault::Torn(parse_target("torn:2")?),
+        FaultKind::Lost => Fault::Lost(parse_target("lost:2")?),
         FaultKind::Rot => {
             let (target, part) = text.split_once('/').unwrap_or((text, "middle"));
             let part = match part {
@@ -118,35 +118,35 @@ fn parse_fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
             };
             Fault::Rot(target.parse()?, part)
         }
-        FaultKind::Misdirect => Fault::Misdirect(target("misdirect:2")?),
-        FaultKind::Eio => Fault::Eio(target("eio:2@7")?),
-        FaultKind::Enospc => Fault::Enospc(target("enospc:2@7")?),
+        FaultKind::Misdirect => Fault::Misdirect(parse_target("misdirect:2")?),
+        FaultKind::Eio => Fault::Eio(parse_target("eio:2@7")?),
+        FaultKind::Enospc => Fault::Enospc(parse_target("enospc:2@7")?),
         FaultKind::Slowdisk => match split_at_times_sign() {
-            None => Fault::Slowdisk(target("slowdisk:2×50ms")?, Duration::from_millis(100)),
+            None => Fault::Slowdisk(parse_target("slowdisk:2×50ms")?, Duration::from_millis(100)),
             Some((target, delay)) => Fault::Slowdisk(target.parse()?, duration(delay)?),
         },
-        FaultKind::Wipe => Fault::Wipe(target("wipe:2")?),
+        FaultKind::Wipe => Fault::Wipe(parse_target("wipe:2")?),
         FaultKind::Badcert => {
-            let shape = "badcert:2/untrusted, expired, wrong-id or wrong-cluster";
-            let (target, defect) = text.split_once('/').ok_or_else(|| bad_arguments(shape))?;
+            let example = "badcert:2/untrusted, expired, wrong-id or wrong-cluster";
+            let (target, defect) = text.split_once('/').ok_or_else(|| bad_arguments(example))?;
             let defect = match defect {
                 "untrusted" => BadCertificate::Untrusted,
                 "expired" => BadCertificate::Expired,
                 "wrong-id" => BadCertificate::WrongId,
                 "wrong-cluster" => BadCertificate::WrongCluster,
-                _ => return Err(bad_arguments(shape)),
+                _ => return Err(bad_arguments(example)),
             };
             Fault::Badcert(target.parse()?, defect)
         }
-        FaultKind::Garbage => Fault::Garbage(target("garbage:2")?),
-        FaultKind::Slowloris => Fault::Slowloris(target("slowloris:2")?),
-        FaultKind::Add => match target("add:4@2s")? {
-            new @ Target::Node(_) => Fault::Add(new),
+        FaultKind::Garbage => Fault::Garbage(parse_target("garbage:2")?),
+        FaultKind::Slowloris => Fault::Slowloris(parse_target("slowloris:2")?),
+        FaultKind::Add => match parse_target("add:4@2s")? {
+            new_node @ Target::Node(_) => Fault::Add(new_node),
             _ => return Err(bad_arguments("add:4@2s")),
         },
-        FaultKind::Remove => Fault::Remove(target("remove:2@3s")?),
-        FaultKind::Readmit => Fault::Readmit(target("readmit:2@4s")?),
-        FaultKind::Transfer => Fault::Transfer(target("transfer:leader@2s")?),
+        FaultKind::Remove => Fault::Remove(parse_target("remove:2@3s")?),
+        FaultKind::Readmit => Fault::Readmit(parse_target("readmit:2@4s")?),
+        FaultKind::Transfer => Fault::Transfer(parse_target("transfer:leader@2s")?),
     })
 }
 

@@ -16,12 +16,12 @@ struct Decimal(u64, u64);
 
 impl fmt::Display for Decimal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (integer, part) = (self.0 / self.1, self.0 % self.1);
-        if part == 0 {
+        let (integer, fraction) = (self.0 / self.1, self.0 % self.1);
+        if fraction == 0 {
             return write!(f, "{integer}");
         }
         let width = self.1.ilog10() as usize;
-        let digits = format!("{part:0width$}");
+        let digits = format!("{fraction:0width$}");
         write!(f, "{integer}.{}", digits.trim_end_matches('0'))
     }
 }

@@ -36,7 +36,7 @@ impl<R> Spent<R> {
         }
     }
 
-    /// Moves the oldest `count` of `runs` into this queue. `bytes` is the total size of `runs`.
+    /// Moves the oldest `count` of `runs` into this queue. `total_bytes` is the total size of `runs`.
     /// Returns the size of the runs that remain.
     ///
     /// Sums either the removed or the remaining runs, whichever are fewer. They were written long
@@ -45,11 +45,11 @@ impl<R> Spent<R> {
         &mut self,
         runs: &mut VecDeque<R>,
         count: usize,
-        bytes: usize,
+        total_bytes: usize,
         bytes_of: impl Fn(&R) -> usize,
     ) -> usize {
         let remaining_bytes = if count < runs.len() / 2 {
-            bytes - runs.range(..count).map(bytes_of).sum::<usize>()
+            total_bytes - runs.range(..count).map(bytes_of).sum::<usize>()
         } else {
             runs.range(count..).map(bytes_of).sum()
         };
@@ -87,35 +87,38 @@ mod tests {
     use super::*;
 
     fn drop_oldest(values: core::ops::Range<u32>, count: usize) -> (Spent<u32>, VecDeque<u32>) {
-        let (mut spent, mut runs) = (Spent::new(), VecDeque::from_iter(values));
+        let (mut drop_queue, mut runs) = (Spent::new(), VecDeque::from_iter(values));
         let bytes = runs.len();
-        assert_eq!(spent.take(&mut runs, count, bytes, |_| 1), bytes - count);
-        (spent, runs)
+        assert_eq!(
+            drop_queue.take(&mut runs, count, bytes, |_| 1),
+            bytes - count
+        );
+        (drop_queue, runs)
     }
 
     #[test]
     fn oldest_runs_are_freed_first_and_the_log_keeps_the_rest() {
-        let (mut spent, mut runs) = drop_oldest(0..9, 5);
+        let (mut drop_queue, mut runs) = drop_oldest(0..9, 5);
         assert_eq!(runs, [5, 6, 7, 8]);
-        assert_eq!(spent.take(&mut runs, 1, 4, |_| 1), 3);
-        assert_eq!(spent.take(&mut runs, 2, 3, |_| 1), 1);
-        assert_eq!((&spent.runs, &runs), (&(0..8).collect(), &[8].into()));
-        spent.make_way();
-        assert_eq!(spent.runs.front(), Some(&1));
+        assert_eq!(drop_queue.take(&mut runs, 1, 4, |_| 1), 3);
+        assert_eq!(drop_queue.take(&mut runs, 2, 3, |_| 1), 1);
+        assert_eq!((&drop_queue.runs, &runs), (&(0..8).collect(), &[8].into()));
+        drop_queue.make_way();
+        assert_eq!(drop_queue.runs.front(), Some(&1));
     }
 
     #[test]
     fn a_busy_log_frees_one_run_per_append_and_an_idle_log_frees_all() {
-        let (mut spent, _) = drop_oldest(0..100, 100);
+        let (mut drop_queue, _) = drop_oldest(0..100, 100);
         for remaining in (50..100).rev() {
-            spent.make_way();
-            (0..IDLE_BATCHES).for_each(|_| spent.free_some());
-            assert_eq!(spent.runs.len(), remaining);
+            drop_queue.make_way();
+            (0..IDLE_BATCHES).for_each(|_| drop_queue.free_some());
+            assert_eq!(drop_queue.runs.len(), remaining);
         }
         let batches = (0..100).take_while(|_| {
-            let len_before = spent.runs.len();
-            spent.free_some();
-            assert!(len_before - spent.runs.len() <= RUNS_FREED_PER_BATCH);
+            let len_before = drop_queue.runs.len();
+            drop_queue.free_some();
+            assert!(len_before - drop_queue.runs.len() <= RUNS_FREED_PER_BATCH);
             len_before > 0
         });
         assert_eq!(batches.count(), 50_usize.div_ceil(RUNS_FREED_PER_BATCH));

@@ -310,17 +310,22 @@ impl Eviction {
     ) -> bool {
         // Other kinds of entry are few and small, and recovery and elections read memberships.
         let has_commands = |run: &Run| run.kind() == EntryKind::Command && !run.is_evicted();
-        let may_evict = |stored: &T| stored.run().last() <= through && stored.lsn() <= durable_lsn;
-        let mut start = runs.partition_point(|stored| stored.run().last() < self.next_to_evict);
-        while let Some(stored) = runs.get(start).filter(|stored| !has_commands(stored.run())) {
-            self.next_to_evict = stored.run().last().next();
+        let may_evict =
+            |stored_run: &T| stored_run.run().last() <= through && stored_run.lsn() <= durable_lsn;
+        let mut start =
+            runs.partition_point(|stored_run| stored_run.run().last() < self.next_to_evict);
+        while let Some(stored_run) = runs
+            .get(start)
+            .filter(|stored_run| !has_commands(stored_run.run()))
+        {
+            self.next_to_evict = stored_run.run().last().next();
             start += 1;
         }
         if !runs.get(start).is_some_and(may_evict) {
             return false;
         }
         let run_bytes = |run: &Run| run.payload_bytes() + run.count() + RUN_OVERHEAD_BYTES;
-        let size_max = PLACEHOLDER_BYTES_MAX.min(self.bytes_max / 2);
+        let placeholder_bytes_max = PLACEHOLDER_BYTES_MAX.min(self.bytes_max / 2);
         let (mut end, mut total_bytes) = (start + 1, run_bytes(runs[start].run()));
         while let Some(candidate) = runs.get(end) {
             let last = &runs[end - 1];
@@ -329,7 +334,7 @@ impl Eviction {
                 && candidate.run().epoch() == last.run().epoch()
                 && (last.lsn().0..=last.lsn().0 + RECORD_GAP_MAX).contains(&candidate.lsn().0)
                 && last.can_merge(candidate);
-            if total_bytes > size_max
+            if total_bytes > placeholder_bytes_max
                 || !is_mergeable
                 || !has_commands(candidate.run())
                 || !may_evict(candidate)
@@ -396,8 +401,8 @@ impl Eviction {
         // While delivery is paused, the application must not get entries cached for a follower.
         let may_serve = self.may_serve(consumer);
         let Some(cached) = self.cache.iter_mut().find(has_entry).filter(|_| may_serve) else {
-            let rest = run.cut(from..run.last().next())?;
-            self.read_requests.push((rest, consumer));
+            let remaining_run = run.cut(from..run.last().next())?;
+            self.read_requests.push((remaining_run, consumer));
             return None;
         };
         let part = cached.run.cut(entries)?.beginning(bytes_max);

@@ -193,12 +193,12 @@ impl Commands {
     /// If there are no commands.
     #[inline]
     #[must_use]
-    pub fn place(mut self, place: Place) -> Run {
+    pub fn place(mut self, run_position: Place) -> Run {
         assert!(!self.is_empty(), "a run has at least one entry");
         if self.payloads.capacity() / 4 * 3 > self.payloads.len() + 64 {
             self.payloads.shrink_to_fit();
         }
-        Run::new(place, Payloads::Owned(self.payloads), self.ends)
+        Run::new(run_position, Payloads::Owned(self.payloads), self.ends)
     }
 }
 
@@ -215,8 +215,10 @@ fn iter_payloads<'a>(
         0 => 0,
         skip => ends[skip - 1] as usize,
     };
-    (skip..skip + count).map(move |number| {
-        let end = ends.get(number).map_or(payloads.len(), |end| *end as usize);
+    (skip..skip + count).map(move |payload_index| {
+        let end = ends
+            .get(payload_index)
+            .map_or(payloads.len(), |end| *end as usize);
         let payload = &payloads[start..end];
         start = end;
         payload
@@ -292,11 +294,11 @@ pub struct Run {
 
 impl Run {
     #[inline]
-    fn new(place: Place, payloads: Payloads, ends: EndOffsets) -> Self {
+    fn new(run_position: Place, payloads: Payloads, ends: EndOffsets) -> Self {
         let count = ends.count() as u32;
         Self {
             shared: Arc::new(RunData {
-                place,
+                place: run_position,
                 payloads,
                 ends,
             }),
@@ -307,7 +309,7 @@ impl Run {
 
     /// A run that stands for `count` evicted entries with `bytes` of payload.
     pub(super) fn placeholder(
-        place: Place,
+        run_position: Place,
         count: usize,
         bytes: usize,
         records: RangeInclusive<Lsn>,
@@ -320,7 +322,7 @@ impl Run {
         };
         Self {
             count,
-            ..Self::new(place, payloads, EndOffsets::None)
+            ..Self::new(run_position, payloads, EndOffsets::None)
         }
     }
 
@@ -344,8 +346,8 @@ impl Run {
 
     /// A run with a single entry: a no-op or a membership.
     #[must_use]
-    pub fn single(place: Place, payload: &[u8]) -> Self {
-        Commands::one(payload).place(place)
+    pub fn single(run_position: Place, payload: &[u8]) -> Self {
+        Commands::one(payload).place(run_position)
     }
 
     /// The number of entries.
@@ -594,7 +596,7 @@ impl Field for Run {
 
     fn take(input: &mut wire::Decoder) -> Result<Self, wire::DecodeError> {
         let first = Index::take(input)?;
-        let place = Place {
+        let run_position = Place {
             first,
             epoch: Field::take(input)?,
             previous: Field::take(input)?,
@@ -617,8 +619,8 @@ impl Field for Run {
         }
         let mut ends = Vec::with_capacity((count - 1).min(input.remaining()));
         let mut end = 0u64;
-        for number in 0..count {
-            if number > 0 {
+        for entry_index in 0..count {
+            if entry_index > 0 {
                 ends.push(end as u32);
             }
             end = end
@@ -634,6 +636,10 @@ impl Field for Run {
         } else {
             Payloads::Owned(received_bytes.to_vec())
         };
-        Ok(Self::new(place, payloads, EndOffsets::AllButLast(ends)))
+        Ok(Self::new(
+            run_position,
+            payloads,
+            EndOffsets::AllButLast(ends),
+        ))
     }
 }

@@ -293,9 +293,9 @@ impl Tail {
 
     /// Enforces the memory limit: see [`Eviction::enforce`]. Call once per batch.
     #[inline]
-    pub fn evict(&mut self, through: Index, durable: Lsn) {
+    pub fn evict(&mut self, through: Index, durable_lsn: Lsn) {
         self.eviction
-            .enforce(&mut self.runs, self.bytes, through, durable);
+            .enforce(&mut self.runs, self.bytes, through, durable_lsn);
     }
 
     /// Passes the entries `from..=to` to `deliver`, up to the first that must be read back. Returns
@@ -358,50 +358,52 @@ impl Tail {
             return Some(last_run.run.clone());
         }
         let start = self.run_position(from)?;
-        let first = Some(&self.runs[start]).filter(|run| !run.is_evicted())?;
-        let first = first.cut(from..first.last().next())?.beginning(bytes_max);
-        Some(self.merge(first, start + 1, bytes_max))
+        let first_run = Some(&self.runs[start]).filter(|run| !run.is_evicted())?;
+        let first_run = first_run
+            .cut(from..first_run.last().next())?
+            .beginning(bytes_max);
+        Some(self.merge(first_run, start + 1, bytes_max))
     }
 
-    /// Merges `first` with the command runs that follow it, as long as they have the same epoch and
+    /// Merges `first_run` with the command runs that follow it, as long as they have the same epoch and
     /// fit into `bytes_max`.
-    fn merge(&self, first: Run, next_position: usize, bytes_max: usize) -> Run {
-        let mut bytes = first.payload_bytes();
-        let mut last = first.last();
+    fn merge(&self, first_run: Run, next_position: usize, bytes_max: usize) -> Run {
+        let mut bytes = first_run.payload_bytes();
+        let mut last_index = first_run.last();
         let extra_count: usize = self
             .runs
             .range(next_position..)
             .take_while(|run| {
                 bytes += run.payload_bytes();
-                let is_contiguous = run.first() == last.next();
-                last = run.last();
+                let is_contiguous = run.first() == last_index.next();
+                last_index = run.last();
                 is_contiguous
                     && !run.is_evicted()
-                    && run.epoch() == first.epoch()
+                    && run.epoch() == first_run.epoch()
                     && run.kind() == EntryKind::Command
-                    && first.kind() == EntryKind::Command
+                    && first_run.kind() == EntryKind::Command
                     && bytes <= bytes_max
             })
             .count();
         if extra_count == 0 {
-            return first;
+            return first_run;
         }
         let extra_sizes = self
             .runs
             .range(next_position..next_position + extra_count)
             .map(|run| run.payload_bytes());
         let mut merged_commands =
-            Commands::with_room(first.payload_bytes() + extra_sizes.sum::<usize>());
-        first
+            Commands::with_room(first_run.payload_bytes() + extra_sizes.sum::<usize>());
+        first_run
             .iter()
             .for_each(|payload| merged_commands.push(payload));
         for run in self.runs.range(next_position..next_position + extra_count) {
             run.iter().for_each(|payload| merged_commands.push(payload));
         }
         merged_commands.place(Place {
-            first: first.first(),
-            epoch: first.epoch(),
-            previous: first.previous(),
+            first: first_run.first(),
+            epoch: first_run.epoch(),
+            previous: first_run.previous(),
             kind: EntryKind::Command,
         })
     }
@@ -461,16 +463,16 @@ mod tests {
     use crate::log::Commands;
     use alloc::{vec, vec::Vec};
 
-    fn run(tail: &Tail, epoch: u64, commands: &[&str]) -> Run {
+    fn run(tail: &Tail, term: u64, commands: &[&str]) -> Run {
         let mut batch = Commands::default();
         commands.iter().for_each(|c| batch.push(c.as_bytes()));
-        batch.place(tail.next_place(Epoch::of_term(epoch)))
+        batch.place(tail.next_place(Epoch::of_term(term)))
     }
 
     fn tail_with_runs(runs: &[(u64, &[&str])]) -> Tail {
         let mut tail = Tail::default();
-        for (epoch, commands) in runs {
-            let run = run(&tail, *epoch, commands);
+        for (term, commands) in runs {
+            let run = run(&tail, *term, commands);
             tail.append(run);
         }
         tail

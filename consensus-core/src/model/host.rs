@@ -202,47 +202,48 @@ impl<A: Checkable> World<A> {
         let mut distinct_leaders: Vec<NodeId> = leaders.collect();
         distinct_leaders.sort_unstable();
         distinct_leaders.dedup();
-        for lost in distinct_leaders {
+        for lost_node in distinct_leaders {
             let mut stuck_state = None;
             catch_panic(|| {
-                stuck_state = self.run_without_node(state, lost, *has_recovered);
+                stuck_state = self.run_without_node(state, lost_node, *has_recovered);
                 Ok(())
             })?;
             if let Some(stuck_state) = stuck_state {
                 return Err(Violation {
                     property: name,
-                    detail: format!("without node {lost} the others end in\n{stuck_state:?}"),
+                    detail: format!("without node {lost_node} the others end in\n{stuck_state:?}"),
                 });
             }
         }
         Ok(())
     }
 
-    /// Continues without node `lost` until `has_recovered` holds. Returns the final state if it
+    /// Continues without node `lost_node` until `has_recovered` holds. Returns the final state if it
     /// never does.
     fn run_without_node(
         &self,
         state: &State<A>,
-        lost: NodeId,
+        lost_node: NodeId,
         has_recovered: fn(&State<A>, NodeId) -> bool,
     ) -> Option<State<A>> {
         let mut state = state.clone();
         let node_indexes = 0..state.ids.len();
         let survivors: Vec<usize> = node_indexes
-            .filter(|node_index| state.ids[*node_index] != lost)
+            .filter(|node_index| state.ids[*node_index] != lost_node)
             .collect();
-        state.down_mask = survivors
-            .iter()
-            .fold(u32::MAX, |down, node_index| down & !(1 << node_index));
-        state.network.retain(|envelope| envelope.to != lost);
+        state.down_mask = survivors.iter().fold(u32::MAX, |down_mask, node_index| {
+            down_mask & !(1 << node_index)
+        });
+        state.network.retain(|envelope| envelope.to != lost_node);
         for _ in 0..2 {
             for node_index in &survivors {
-                self.step_node(&mut state, *node_index, Cause::Unreachable(lost));
+                self.step_node(&mut state, *node_index, Cause::Unreachable(lost_node));
             }
             self.sync_and_deliver_all(&mut state, &survivors);
         }
-        let is_recovered =
-            self.fire_timers_until(&mut state, &survivors, &|state| has_recovered(state, lost));
+        let is_recovered = self.fire_timers_until(&mut state, &survivors, &|state| {
+            has_recovered(state, lost_node)
+        });
         (!is_recovered).then_some(state)
     }
 

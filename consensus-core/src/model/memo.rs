@@ -6,7 +6,7 @@
 
 use super::{
     Checkable, Envelope, World,
-    state::{Entry, Node, with_fingerprint},
+    state::{Fingerprinted, Node, with_fingerprint},
 };
 use crate::{Boot, Input, Lsn, NodeId, Outlet, Protocol, Stepper, Time, Violation};
 use alloc::{boxed::Box, collections::BTreeSet, format, sync::Arc, vec::Vec};
@@ -42,9 +42,9 @@ pub(super) type CauseOf<A> =
 /// A node after a step, and its output.
 pub(super) struct Step<A: Checkable> {
     pub(super) node: Arc<Node<A>>,
-    pub(super) messages: Vec<Entry<Envelope<A::Message>>>,
+    pub(super) messages: Vec<Fingerprinted<Envelope<A::Message>>>,
     /// Only the events that the world [remembers](World::remember).
-    pub(super) events: Vec<Entry<(NodeId, A::Event)>>,
+    pub(super) events: Vec<Fingerprinted<(NodeId, A::Event)>>,
 }
 
 /// The step cache. Boxed, so that a world is `Unpin` for any timer type.
@@ -81,8 +81,8 @@ impl<A: Checkable> StepCache<A> {
 struct StepOutlet<A: Checkable> {
     from: NodeId,
     is_recorded: fn(&A::Event) -> bool,
-    messages: Vec<Entry<Envelope<A::Message>>>,
-    events: Vec<Entry<(NodeId, A::Event)>>,
+    messages: Vec<Fingerprinted<Envelope<A::Message>>>,
+    events: Vec<Fingerprinted<(NodeId, A::Event)>>,
     released_before: Lsn,
 }
 

@@ -201,10 +201,13 @@ impl<A: Checkable> World<A> {
         self
     }
 
-    /// Prunes states that do not satisfy `within`.
+    /// Prunes states that do not satisfy `state_filter`.
     #[must_use]
-    pub fn within(mut self, within: impl Fn(&State<A>) -> bool + Send + Sync + 'static) -> Self {
-        self.state_filter = Box::new(within);
+    pub fn within(
+        mut self,
+        state_filter: impl Fn(&State<A>) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        self.state_filter = Box::new(state_filter);
         self
     }
 
@@ -235,7 +238,7 @@ impl<A: Checkable> World<A> {
     /// Only if the checker's own thread fails. A panic in the protocol is reported as a violation.
     #[must_use]
     pub fn explore(self) -> Exploration {
-        let names: Vec<_> = self
+        let reachability_names: Vec<_> = self
             .reachability_properties
             .iter()
             .map(|(name, _)| *name)
@@ -257,7 +260,7 @@ impl<A: Checkable> World<A> {
             transitions: checker.state_count(),
             depth: checker.max_depth(),
             exhausted: counterexample.is_none() && checker.state_count() < transitions_max,
-            unreached: names
+            unreached: reachability_names
                 .into_iter()
                 .filter(|name| !discoveries.contains_key(name))
                 .collect(),

@@ -27,15 +27,15 @@ fn fingerprint(value: &impl Hash) -> u64 {
 }
 
 /// A value with its fingerprint.
-pub(super) type Entry<T> = (u64, Arc<T>);
+pub(super) type Fingerprinted<T> = (u64, Arc<T>);
 
-pub(super) fn with_fingerprint<T: Hash>(value: T) -> Entry<T> {
+pub(super) fn with_fingerprint<T: Hash>(value: T) -> Fingerprinted<T> {
     (fingerprint(&value), Arc::new(value))
 }
 
 /// A multiset of values that need not be `Ord`. Sorted by fingerprint, so equal multisets have the
 /// same order.
-pub(super) struct Multiset<T>(Vec<Entry<T>>);
+pub(super) struct Multiset<T>(Vec<Fingerprinted<T>>);
 
 impl<T> Clone for Multiset<T> {
     fn clone(&self) -> Self {
@@ -46,8 +46,8 @@ impl<T> Clone for Multiset<T> {
 impl<T: Hash + Eq> Multiset<T> {
     pub(super) const EMPTY: Self = Self(Vec::new());
 
-    /// Adds a value. With `unique`, does nothing if it is already present.
-    pub(super) fn add(&mut self, entry: &Entry<T>, unique: bool) {
+    /// Adds a value. With `is_unique`, does nothing if it is already present.
+    pub(super) fn add(&mut self, entry: &Fingerprinted<T>, is_unique: bool) {
         let start = self
             .0
             .partition_point(|(fingerprint, _)| *fingerprint < entry.0);
@@ -55,7 +55,7 @@ impl<T: Hash + Eq> Multiset<T> {
             .iter()
             .take_while(|other| other.0 == entry.0);
         match same_fingerprint.position(|other| other.1 == entry.1) {
-            Some(_) if unique => {}
+            Some(_) if is_unique => {}
             Some(position) => self
                 .0
                 .insert(start + position, self.0[start + position].clone()),
@@ -194,7 +194,7 @@ pub struct State<A: Checkable> {
     pub(super) network: Multiset<Envelope<A::Message>>,
     pub(super) events: Multiset<(NodeId, A::Event)>,
     /// Bit set of the requests already made.
-    pub(super) requests_made: u32,
+    pub(super) requests_made_mask: u32,
     /// Bit set of the nodes that are down. Only under
     /// [`World::synchronous`](super::World::synchronous).
     pub(super) down_mask: u32,
@@ -239,7 +239,7 @@ impl<A: Checkable> Clone for State<A> {
             nodes: self.nodes.clone(),
             network: self.network.clone(),
             events: self.events.clone(),
-            requests_made: self.requests_made,
+            requests_made_mask: self.requests_made_mask,
             down_mask: self.down_mask,
             crashes: self.crashes,
             timers_fired: self.timers_fired,
@@ -256,7 +256,7 @@ impl<A: Checkable> PartialEq for State<A> {
         self.nodes == other.nodes
             && self.network == other.network
             && self.events == other.events
-            && self.requests_made == other.requests_made
+            && self.requests_made_mask == other.requests_made_mask
             && self.down_mask == other.down_mask
             && self.crashes == other.crashes
             && self.timers_fired == other.timers_fired
@@ -273,7 +273,7 @@ impl<A: Checkable> Hash for State<A> {
         self.network.hash(state);
         self.events.hash(state);
         (
-            self.requests_made,
+            self.requests_made_mask,
             self.down_mask,
             self.crashes,
             self.timers_fired,

@@ -128,7 +128,7 @@ impl<A: Checkable> World<A> {
             nodes: Vec::new(),
             network: Multiset::EMPTY,
             events: Multiset::EMPTY,
-            requests_made: 0,
+            requests_made_mask: 0,
             down_mask: 0,
             crashes: 0,
             timers_fired: 0,
@@ -160,7 +160,7 @@ impl<A: Checkable> World<A> {
             actions.extend(state.network.distinct().cloned().map(Action::Repeat));
         }
         for (i, (node, request)) in self.requests.iter().enumerate() {
-            if state.requests_made & 1 << i == 0 && !self.is_down(state, *node) {
+            if state.requests_made_mask & 1 << i == 0 && !self.is_down(state, *node) {
                 actions.push(Action::Ask(*node, request.clone()));
             }
         }
@@ -225,9 +225,9 @@ impl<A: Checkable> World<A> {
                     |(target, r): &(NodeId, A::Request)| target == node && r == request;
                 // Equal requests are interchangeable, so mark the first unused one.
                 let unused_index = (0..self.requests.len()).find(|i| {
-                    state.requests_made & 1 << i == 0 && is_same_request(&self.requests[*i])
+                    state.requests_made_mask & 1 << i == 0 && is_same_request(&self.requests[*i])
                 });
-                state.requests_made |= unused_index.map_or(0, |i| 1 << i);
+                state.requests_made_mask |= unused_index.map_or(0, |i| 1 << i);
                 self.step_node_by_id(state, *node, Cause::Request(request.clone()));
             }
             Action::Sync(node) => self.step_node_by_id(state, *node, Cause::Sync),
@@ -286,8 +286,8 @@ impl<A: Checkable> World<A> {
         state.nodes[node_index] = Arc::clone(&step.node);
         for message in &step.messages {
             // A message to a node that is down is lost.
-            let to = self.node_index(message.1.to);
-            if to.is_some_and(|node_index| state.down_mask & 1 << node_index == 0) {
+            let receiver_index = self.node_index(message.1.to);
+            if receiver_index.is_some_and(|node_index| state.down_mask & 1 << node_index == 0) {
                 state.network.add(message, false);
             }
         }

@@ -39,8 +39,8 @@ pub(super) trait Subject {
     /// The machine to call. `None` if the leaders are not placed as needed.
     fn coordinator(&self, world: &World<Self::Algorithm>) -> Option<NodeId>;
 
-    /// The body of call `number`.
-    fn body(&self, number: u64) -> Bytes;
+    /// The body of call `call_number`.
+    fn body(&self, call_number: u64) -> Bytes;
 
     fn is_done(&self, response: &Answer) -> bool;
 }
@@ -134,8 +134,13 @@ impl<'a, S: Subject> Trial<'a, S> {
     }
 
     fn call(&mut self, node: NodeId, client: ClientId) -> Result<CallId, String> {
-        let number = self.calls_sent + 1;
-        self.send(node, client, Sequence(number), self.subject.body(number))
+        let call_number = self.calls_sent + 1;
+        self.send(
+            node,
+            client,
+            Sequence(call_number),
+            self.subject.body(call_number),
+        )
     }
 
     /// Takes the next step unless it is after `end`. Returns whether it did.
@@ -229,8 +234,8 @@ impl<'a, S: Subject> Trial<'a, S> {
 
     /// How many machines have a transaction in doubt.
     pub(super) fn count_nodes_in_doubt(&self) -> usize {
-        let running = self.running_nodes().into_iter();
-        let unresolved = running.filter_map(|node| self.world.protocol(node)?.unresolved());
+        let running_nodes = self.running_nodes().into_iter();
+        let unresolved = running_nodes.filter_map(|node| self.world.protocol(node)?.unresolved());
         unresolved
             .filter(|transactions| transactions.in_doubt > 0)
             .count()

@@ -73,12 +73,12 @@ impl Metric {
     /// This metric's part of [`ALPHA`] in one of `rows` rows: a weighted Bonferroni correction.
     /// Throughput gets half, so that the many other metrics do not weaken its test.
     pub(super) fn alpha(&self, rows: usize) -> f64 {
-        let metrics = if self.is_higher_better {
+        let metric_count = if self.is_higher_better {
             1
         } else {
             METRICS.len() - 1
         };
-        ALPHA / (2 * rows * metrics) as f64
+        ALPHA / (2 * rows * metric_count) as f64
     }
 
     pub(super) fn verdict(&self, direction: Option<Direction>) -> Call {
@@ -123,14 +123,14 @@ impl Metric {
     pub(super) fn ratio_of_seconds(&self, a: &RunGroup<'_>, b: &RunGroup<'_>) -> Option<Estimate> {
         let aggregation = self.by_second?;
         let (BySecond::Mean(select) | BySecond::Median(select)) = aggregation;
-        let seconds = |group: &RunGroup<'_>| -> Vec<f64> {
+        let samples_by_second = |group: &RunGroup<'_>| -> Vec<f64> {
             let points = group.runs.iter().flat_map(|run| {
                 let points = run.timeline.iter();
                 points.map(move |point| select(run, point))
             });
             points.filter(|figure| !figure.is_nan()).collect()
         };
-        let (after, before) = (seconds(b), seconds(a));
+        let (after, before) = (samples_by_second(b), samples_by_second(a));
         if after.len().min(before.len()) < MIN_SAMPLE_SECONDS {
             return None;
         }

@@ -14,35 +14,38 @@ use crate::{
 
 /// A search stops within 6% of the limit, and a failed full-length run takes off another 5%. Two
 /// searches of the same system can therefore differ by this factor, however steady it is.
-const RESOLUTION: f64 = 1.12;
+const SEARCH_RESOLUTION_FACTOR: f64 = 1.12;
 
 /// The algorithms for which the first report found a rate within the bound, and the second none.
 pub(super) fn lost_rates(first: &Report, second: &Report) -> Vec<String> {
-    let lost = matching_searches(first, second)
-        .into_iter()
-        .filter_map(|(before, after)| {
-            let (rate, None) = (before.rate?, after.rate) else {
-                return None;
-            };
-            // Rates measured under different conditions are not comparable.
-            comparable_run(first, second, before.algorithm)?;
-            let (bound, old_rate) = (micros(after.bound_us as f64), format_thousands(rate));
-            let description = match after.is_limit_unknown() {
-                true => {
-                    format!("a search could not measure whether any rate keeps p99 within {bound}")
-                }
-                false => format!("a search found no rate that keeps p99 within {bound}"),
-            };
-            let stop_reason = after
-                .stop_reason()
-                .map(|stop_reason| format!("; {stop_reason}"));
-            let stop_reason = stop_reason.unwrap_or_default();
-            Some(format!(
-                "{}: {description}; it was {old_rate} /s{stop_reason}",
-                after.algorithm
-            ))
-        });
-    lost.collect()
+    let descriptions =
+        matching_searches(first, second)
+            .into_iter()
+            .filter_map(|(before, after)| {
+                let (rate, None) = (before.rate?, after.rate) else {
+                    return None;
+                };
+                // Rates measured under different conditions are not comparable.
+                comparable_run(first, second, before.algorithm)?;
+                let (bound, old_rate) = (micros(after.bound_us as f64), format_thousands(rate));
+                let description = match after.is_limit_unknown() {
+                    true => {
+                        format!(
+                            "a search could not measure whether any rate keeps p99 within {bound}"
+                        )
+                    }
+                    false => format!("a search found no rate that keeps p99 within {bound}"),
+                };
+                let stop_reason = after
+                    .stop_reason()
+                    .map(|stop_reason| format!("; {stop_reason}"));
+                let stop_reason = stop_reason.unwrap_or_default();
+                Some(format!(
+                    "{}: {description}; it was {old_rate} /s{stop_reason}",
+                    after.algorithm
+                ))
+            });
+    descriptions.collect()
 }
 
 /// Adds the differences between the rates that were found.
@@ -104,9 +107,9 @@ fn rate_change(
         let searches = search_result.searches.iter();
         searches.filter_map(|search| search.rate).collect()
     };
-    let (old, new) = (rates(before), rates(after));
-    let has_enough_repetitions = old.len().min(new.len()) >= MIN_REPETITIONS;
-    let ratio = student::ratio(&new, &old, alpha)
+    let (old_rates, new_rates) = (rates(before), rates(after));
+    let has_enough_repetitions = old_rates.len().min(new_rates.len()) >= MIN_REPETITIONS;
+    let ratio = student::ratio(&new_rates, &old_rates, alpha)
         .filter(|_| has_enough_repetitions)
         .unwrap_or(Estimate {
             value: medians[1] / medians[0],
@@ -116,9 +119,9 @@ fn rate_change(
     // A search that could not measure a rate may have stopped too low. Its true limit is still
     // below the next rate that failed.
     let conservative_rates = match direction {
-        Some(Direction::Lower) => (after.max_possible_rates(), old.clone()),
-        Some(Direction::Higher) => (new.clone(), before.max_possible_rates()),
-        None => (new.clone(), old.clone()),
+        Some(Direction::Lower) => (after.max_possible_rates(), old_rates.clone()),
+        Some(Direction::Higher) => (new_rates.clone(), before.max_possible_rates()),
+        None => (new_rates.clone(), old_rates.clone()),
     };
     let value = median(&conservative_rates.0)? / median(&conservative_rates.1)?;
     let conservative_estimate = Estimate {
@@ -131,7 +134,7 @@ fn rate_change(
         what: subject.to_owned(),
         metric: "highest rate",
         ratio,
-        repetitions: (old.len(), new.len()),
+        repetitions: (old_rates.len(), new_rates.len()),
         by_second: false,
         call: THROUGHPUT.verdict(direction),
         subject: Subject::Algorithm,
@@ -143,7 +146,7 @@ fn rate_change(
 /// The side of 1 on which a ratio lies, if it differs by more than noise.
 fn direction_beyond_noise(ratio: &Estimate) -> Option<Direction> {
     let (low, high, noise_margin) = match ratio.interval {
-        Some((low, high)) => (low, high, RESOLUTION),
+        Some((low, high)) => (low, high, SEARCH_RESOLUTION_FACTOR),
         None => (ratio.value, ratio.value, THROUGHPUT_SCATTER),
     };
     if low > noise_margin {

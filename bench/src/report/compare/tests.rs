@@ -22,20 +22,20 @@ fn report(repetitions: u32, slowdown: f64, noise: f64, seed: u64) -> Report {
         .map(|repetition| {
             let mut run = run.clone();
             run.repetition = repetition;
-            let level = slowdown * scatter.sample(&mut rng);
-            run.throughput_ops /= level;
+            let local_slowdown = slowdown * scatter.sample(&mut rng);
+            run.throughput_ops /= local_slowdown;
             let latency = &mut run.latency_us;
             for percentile in [&mut latency.p50, &mut latency.p99, &mut latency.p999] {
-                *percentile = (*percentile as f64 * level) as u64;
+                *percentile = (*percentile as f64 * local_slowdown) as u64;
             }
             run.timeline = (0..30)
                 .map(|second| {
-                    let level = level * scatter.sample(&mut rng);
+                    let local_slowdown = local_slowdown * scatter.sample(&mut rng);
                     TimelinePoint {
                         second,
-                        operations: (10_000.0 / level) as u64,
-                        p50: (5_000.0 * level) as u64,
-                        p99: (20_000.0 * level) as u64,
+                        operations: (10_000.0 / local_slowdown) as u64,
+                        p50: (5_000.0 * local_slowdown) as u64,
+                        p99: (20_000.0 * local_slowdown) as u64,
                         max: 30_000,
                     }
                 })
@@ -103,10 +103,13 @@ fn an_interval_needs_five_measurements_and_not_only_five_runs() {
     };
     let comparison = Diff::between(&report_with([100.0, 101.0]), &report_with([110.0, 111.0]));
     let mut differences = comparison.differences.iter();
-    let cpu = differences.find(|difference| difference.metric == "CPU/op");
-    let cpu = cpu.expect("both have measured it");
-    assert_eq!((cpu.call, cpu.ratio.interval), (Call::Open, None));
-    assert_eq!(cpu.repetitions, (2, 2));
+    let cpu_change = differences.find(|difference| difference.metric == "CPU/op");
+    let cpu_change = cpu_change.expect("both have measured it");
+    assert_eq!(
+        (cpu_change.call, cpu_change.ratio.interval),
+        (Call::Open, None)
+    );
+    assert_eq!(cpu_change.repetitions, (2, 2));
 }
 
 #[test]
@@ -199,37 +202,38 @@ fn newly_invalid_run_fails_the_comparison() {
 /// For example, the earlier run was `starved`, on a machine where every open loop is invalid.
 #[test]
 fn new_safety_violation_fails_even_if_the_earlier_run_was_invalid() {
-    let (mut invalid, mut broken) = (report(1, 1.0, 0.02, 1), report(1, 1.0, 0.02, 2));
-    invalid.runs[0].verdict.valid = false;
-    let run = &mut broken.runs[0];
+    let (mut invalid_report, mut broken_report) =
+        (report(1, 1.0, 0.02, 1), report(1, 1.0, 0.02, 2));
+    invalid_report.runs[0].verdict.valid = false;
+    let run = &mut broken_report.runs[0];
     run.verdict.valid = false;
     run.verdict.reasons = vec!["starved: free clients".into()];
-    assert!(Diff::invalidated(&invalid, &broken).is_empty());
-    broken.runs[0].check = Some(CheckReport {
+    assert!(Diff::invalidated(&invalid_report, &broken_report).is_empty());
+    broken_report.runs[0].check = Some(CheckReport {
         kind: "linearizable".into(),
         operations: 9,
         ok: false,
         failure: Some(Failure::Violated),
         detail: "a stale read".into(),
     });
-    let messages = Diff::invalidated(&invalid, &broken);
+    let messages = Diff::invalidated(&invalid_report, &broken_report);
     assert_eq!(messages.len(), 1);
     assert!(
         messages[0].ends_with(": not linearizable: a stale read"),
         "{messages:?}"
     );
     assert!(
-        Diff::invalidated(&broken, &broken).is_empty(),
+        Diff::invalidated(&broken_report, &broken_report).is_empty(),
         "it was before"
     );
-    let mut unchecked = broken.clone();
-    let run = &mut unchecked.runs[0];
+    let mut unchecked_report = broken_report.clone();
+    let run = &mut unchecked_report.runs[0];
     run.verdict.reasons = vec!["unchecked: node 2 is silent".into()];
     if let Some(check) = &mut run.check {
         check.failure = Some(Failure::Inconclusive);
         check.detail = "unchecked: node 2 is silent".into();
     }
-    let messages = Diff::invalidated(&report(1, 1.0, 0.02, 1), &unchecked);
+    let messages = Diff::invalidated(&report(1, 1.0, 0.02, 1), &unchecked_report);
     assert!(
         messages[0].ends_with(": unchecked: node 2 is silent"),
         "{messages:?}"

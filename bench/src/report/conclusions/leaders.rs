@@ -16,7 +16,10 @@ pub(super) fn ranking_figure(group: &RunGroup<'_>) -> String {
             "a p99 of {}",
             micros(group.response_time(|latency| latency.p99))
         ),
-        (Some(_), Some(lost)) => format!("{} of its operations not completed", percent(lost)),
+        (Some(_), Some(incomplete_share)) => format!(
+            "{} of its operations not completed",
+            percent(incomplete_share)
+        ),
     }
 }
 
@@ -40,19 +43,23 @@ fn ratio(faster: &RunGroup<'_>, slower: &RunGroup<'_>) -> Option<f64> {
     ratio.is_normal().then_some(ratio)
 }
 
-/// `ranked` has at least one group, the best first. `with_explanation`: whether to name the cause as well.
+/// `ranked_groups` has at least one group, the best first. `with_explanation`: whether to name the cause as well.
 pub(super) fn sentence(
-    ranked: &[&RunGroup<'_>],
+    ranked_groups: &[&RunGroup<'_>],
     environment: &Environment,
     with_explanation: bool,
 ) -> String {
-    let best = ranked[0];
-    if ranked.iter().all(|group| group.goodput() == 0.0) {
-        let names: Vec<_> = ranked.iter().map(|group| group.first().title()).collect();
+    let best = ranked_groups[0];
+    if ranked_groups.iter().all(|group| group.goodput() == 0.0) {
+        let names: Vec<_> = ranked_groups
+            .iter()
+            .map(|group| group.first().title())
+            .collect();
         return format!("{} completed no operation.", join_with_and(&names));
     }
-    let (tied, slower) = ranked.split_at(ranked.partition_point(|group| group.rank == best.rank));
-    let mut text = match (tied, slower) {
+    let (tied_groups, slower_groups) =
+        ranked_groups.split_at(ranked_groups.partition_point(|group| group.rank == best.rank));
+    let mut text = match (tied_groups, slower_groups) {
         ([_], []) => {
             return format!(
                 "{} has no rival under the same conditions.",
@@ -60,21 +67,23 @@ pub(super) fn sentence(
             );
         }
         ([_], _) => format!("{} leads.", describe_group(best)),
-        _ => tie_sentence(tied),
+        _ => tie_sentence(tied_groups),
     };
     // A leader with noisy runs may be ahead of nobody, so name only pairs that are resolved.
-    let winner = slower
-        .first()
-        .and_then(|runner_up| tied.iter().find(|group| group.is_ahead_of(runner_up)));
+    let winner = slower_groups.first().and_then(|runner_up| {
+        tied_groups
+            .iter()
+            .find(|group| group.is_ahead_of(runner_up))
+    });
     let Some(winner) = winner else {
         return text;
     };
-    let runner_up = slower[0];
-    let slowest = slower[1..]
+    let runner_up = slower_groups[0];
+    let slowest = slower_groups[1..]
         .iter()
         .copied()
         .rfind(|group| winner.is_ahead_of(group));
-    let margin = |other: &RunGroup<'_>| match ratio(winner, other) {
+    let describe_margin = |other: &RunGroup<'_>| match ratio(winner, other) {
         Some(ratio) => format!(
             "{} by a factor of {}",
             describe_group(other),
@@ -82,8 +91,12 @@ pub(super) fn sentence(
         ),
         None => describe_group(other),
     };
-    let margins: Vec<_> = [runner_up].into_iter().chain(slowest).map(margin).collect();
-    let subject = if tied.len() == 1 {
+    let margins: Vec<_> = [runner_up]
+        .into_iter()
+        .chain(slowest)
+        .map(describe_margin)
+        .collect();
+    let subject = if tied_groups.len() == 1 {
         "It".to_owned()
     } else {
         winner.first().title()
@@ -108,13 +121,20 @@ pub(super) fn sentence(
     text
 }
 
-fn tie_sentence(tied: &[&RunGroup<'_>]) -> String {
-    let names: Vec<_> = tied.iter().map(|group| describe_group(group)).collect();
-    let gap = ratio(tied[0], tied[tied.len() - 1]).map(|ratio| match ratio < 2.0 {
-        true => format!(" of {}", percent(ratio - 1.0)),
-        false => format!(" of {}", format_factor(ratio)),
-    });
-    let remedy = match tied.iter().any(|group| group.runs.len() < MIN_REPETITIONS) {
+fn tie_sentence(tied_groups: &[&RunGroup<'_>]) -> String {
+    let names: Vec<_> = tied_groups
+        .iter()
+        .map(|group| describe_group(group))
+        .collect();
+    let gap =
+        ratio(tied_groups[0], tied_groups[tied_groups.len() - 1]).map(|ratio| match ratio < 2.0 {
+            true => format!(" of {}", percent(ratio - 1.0)),
+            false => format!(" of {}", format_factor(ratio)),
+        });
+    let remedy = match tied_groups
+        .iter()
+        .any(|group| group.runs.len() < MIN_REPETITIONS)
+    {
         true => format!(" (--repeat {MIN_REPETITIONS} resolves smaller differences)"),
         false => String::new(),
     };

@@ -51,8 +51,8 @@ fn assert_concludes(report: &Report, phrases: &[&str]) {
 }
 
 fn row(report: &Report, algorithm: &str) -> String {
-    let (text, start) = (report.to_text(), format!("│ {algorithm} "));
-    let row = text.lines().find(|line| line.starts_with(&start));
+    let (text, row_prefix) = (report.to_text(), format!("│ {algorithm} "));
+    let row = text.lines().find(|line| line.starts_with(&row_prefix));
     row.unwrap_or_else(|| panic!("{text}")).to_owned()
 }
 
@@ -186,7 +186,7 @@ fn an_algorithm_that_ignored_the_read_ratio_is_not_ranked() {
 
 #[test]
 fn reads_and_writes_have_separate_latencies() {
-    let mixed = |algorithm, p50| {
+    let run_with_reads = |algorithm, p50| {
         let run = run(algorithm, 1_000.0);
         Run {
             read_ratio: 0.5,
@@ -197,7 +197,7 @@ fn reads_and_writes_have_separate_latencies() {
             ..run
         }
     };
-    let report = report([mixed("paxos", 900), mixed("raft", 40)]);
+    let report = report([run_with_reads("paxos", 900), run_with_reads("raft", 40)]);
     assert_concludes(&report, &["Median read latency: raft 40 µs, paxos 900 µs."]);
     assert!(row(&report, "raft").contains(" 40 µs "));
     assert!(
@@ -215,16 +215,16 @@ fn cold_keys_of_paxos_are_estimated_from_the_workload() {
         ..run("paxos", 1_000.0)
     };
     // The cache holds about 65,536 of the keys.
-    let cold = report([modified_run(paxos(150_000, 0.0), |run| {
+    let cold_report = report([modified_run(paxos(150_000, 0.0), |run| {
         run.preloaded = true
     })]);
     assert_concludes(
-        &cold,
+        &cold_report,
         &["extra round trip for a cold key", "estimated 56 %"],
     );
-    let preloaded = modified_run(paxos(10_000, 0.0), |run| run.preloaded = true);
+    let preloaded_run = modified_run(paxos(10_000, 0.0), |run| run.preloaded = true);
     for warm_run in [
-        preloaded,
+        preloaded_run,
         paxos(100, 0.0),
         // First writes need no read.
         paxos(1_000_000, 0.0),
@@ -256,12 +256,12 @@ fn a_percentile_is_a_bound_if_it_is_a_timeout_and_absent_if_operations_are_too_f
 
 #[test]
 fn clusters_of_different_sizes_are_not_compared_by_their_baselines() {
-    let report_with = |nodes, echo| {
+    let report_with = |nodes, echo_throughput| {
         let raft = Run {
             nodes,
             ..run("raft", 9_000.0)
         };
-        report([raft, run("echo", echo)])
+        report([raft, run("echo", echo_throughput)])
     };
     let comparison = Diff::between(&report_with(3, 50_000.0), &report_with(5, 90_000.0));
     assert!(comparison.is_empty());
@@ -272,7 +272,7 @@ fn clusters_of_different_sizes_are_not_compared_by_their_baselines() {
 
 /// Paxos without back-off livelocks at three proposers, and Raft is unaffected.
 fn proposer_sweep_report() -> Report {
-    let contended = |algorithm, proposers: u32, ops: f64, retries| {
+    let contended_run = |algorithm, proposers: u32, ops: f64, retries| {
         let run = Run {
             clients: 2 * proposers,
             ..run(algorithm, ops)
@@ -291,12 +291,12 @@ fn proposer_sweep_report() -> Report {
         })
     };
     report([
-        contended("paxos", 1, 900.0, Some(0.0)),
-        contended("raft", 1, 1_000.0, Some(0.0)),
-        contended("paxos", 2, 8.0, Some(70.0)),
-        contended("raft", 2, 1_050.0, Some(0.0)),
-        contended("paxos", 3, 0.0, None),
-        contended("raft", 3, 1_100.0, Some(0.0)),
+        contended_run("paxos", 1, 900.0, Some(0.0)),
+        contended_run("raft", 1, 1_000.0, Some(0.0)),
+        contended_run("paxos", 2, 8.0, Some(70.0)),
+        contended_run("raft", 2, 1_050.0, Some(0.0)),
+        contended_run("paxos", 3, 0.0, None),
+        contended_run("raft", 3, 1_100.0, Some(0.0)),
     ])
 }
 

@@ -124,23 +124,27 @@ impl RunGroup<'_> {
         select: impl Fn(&Run) -> f64,
         scatter: f64,
     ) -> bool {
-        let (ours, theirs) = (self.samples(&select), other.samples(&select));
+        let (our_samples, their_samples) = (self.samples(&select), other.samples(&select));
         let is_large = other.median(&select) > scatter * self.median(&select);
         // Repetitions show the actual noise, which may be larger than the usual scatter.
-        if is_large && ours.iter().all(|low| theirs.iter().all(|high| low < high)) {
+        if is_large
+            && our_samples
+                .iter()
+                .all(|low| their_samples.iter().all(|high| low < high))
+        {
             return true;
         }
         // Bonferroni's correction: the confidence holds for the whole ranking.
         let alpha = (1.0 - CONFIDENCE) / self.pairwise_tests.max(other.pairwise_tests) as f64;
         let rounds = |group: &Self| -> Vec<u32> {
-            let measured = group.runs.iter().filter(|run| !select(run).is_nan());
-            measured.map(|run| run.repetition).collect()
+            let measured_runs = group.runs.iter().filter(|run| !select(run).is_nan());
+            measured_runs.map(|run| run.repetition).collect()
         };
-        let ratio = match ours.len().min(theirs.len()) {
+        let ratio = match our_samples.len().min(their_samples.len()) {
             MIN_PAIRED_ROUNDS.. if rounds(self) == rounds(other) => {
-                student::paired_ratio(&theirs, &ours, alpha)
+                student::paired_ratio(&their_samples, &our_samples, alpha)
             }
-            MIN_REPETITIONS.. => student::ratio(&theirs, &ours, alpha),
+            MIN_REPETITIONS.. => student::ratio(&their_samples, &our_samples, alpha),
             _ => None,
         };
         ratio.is_some_and(|ratio| ratio.is_above(1.0) && ratio.value > MIN_LEAD_FACTOR)
@@ -175,33 +179,33 @@ pub(super) fn assign_ranks(groups: &mut [RunGroup<'_>]) {
         let is_result = group.is_valid() && group.is_safe() && !group.ignores_reads;
         is_result && !run.is_baseline() && run.share.is_none()
     };
-    let mut unranked: Vec<_> = (0..groups.len())
+    let mut unranked_indexes: Vec<_> = (0..groups.len())
         .filter(|index| is_rankable(&groups[*index]))
         .collect();
-    while let Some(first) = unranked.first().copied() {
+    while let Some(first) = unranked_indexes.first().copied() {
         let is_same_work = |index: &usize| groups[*index].cohort() == groups[first].cohort();
-        let (mut remaining, others): (Vec<_>, Vec<_>) =
-            unranked.into_iter().partition(is_same_work);
-        unranked = others;
-        let pairs = remaining.len() * (remaining.len() - 1) / 2;
-        for index in &remaining {
-            groups[*index].pairwise_tests = pairs.max(1);
+        let (mut remaining_indexes, others): (Vec<_>, Vec<_>) =
+            unranked_indexes.into_iter().partition(is_same_work);
+        unranked_indexes = others;
+        let pair_count = remaining_indexes.len() * (remaining_indexes.len() - 1) / 2;
+        for index in &remaining_indexes {
+            groups[*index].pairwise_tests = pair_count.max(1);
         }
         let mut rank = 1;
         // This ends because no group is ahead of the one with the best median.
-        while !remaining.is_empty() {
+        while !remaining_indexes.is_empty() {
             let is_beaten = |index: &usize| {
-                remaining
+                remaining_indexes
                     .iter()
                     .any(|rival| groups[*rival].is_ahead_of(&groups[*index]))
             };
             let (beaten, unbeaten): (Vec<_>, Vec<_>) =
-                remaining.iter().copied().partition(is_beaten);
+                remaining_indexes.iter().copied().partition(is_beaten);
             for index in &unbeaten {
                 groups[*index].rank = Some(rank);
             }
             rank += unbeaten.len();
-            remaining = beaten;
+            remaining_indexes = beaten;
         }
     }
 }

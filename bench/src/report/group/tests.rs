@@ -156,15 +156,15 @@ fn equal_algorithms_are_rarely_ranked_apart() {
     let noise = LogNormal::new(10.0, 0.1).unwrap();
     let names = ["a", "b", "c", "d", "e"].into_iter();
     let mut report = report_of(names.flat_map(|name| repeated_runs(name, &[0.0; 5])));
-    let separated = (0..400).filter(|_| {
+    let separated_trials = (0..400).filter(|_| {
         for run in &mut report.runs {
             run.throughput_ops = noise.sample(&mut rng);
         }
         groups(&report).iter().any(|group| group.rank != Some(1))
     });
     // 5 % and two standard deviations. Without the correction it would be about 30 %.
-    let separated = separated.count();
-    assert!(separated <= 28, "{separated} of 400");
+    let separated_trials = separated_trials.count();
+    assert!(separated_trials <= 28, "{separated_trials} of 400");
 }
 
 /// The interval of three runs covers the true median in three of four cases.
@@ -172,11 +172,14 @@ fn equal_algorithms_are_rarely_ranked_apart() {
 fn interval_shows_its_run_count_and_is_a_plain_range_for_few_runs() {
     let ops = [9.0, 10.0, 11.0, 10.0, 10.0, 10.0, 10.0];
     let (range, interval) = ("the range of the runs", "the 95 % interval of the median");
-    for (runs, kind, other) in [(3, range, interval), (7, interval, range)] {
+    for (runs, expected_phrase, absent_phrase) in [(3, range, interval), (7, interval, range)] {
         let report = report_of(repeated_runs("raft", &ops[..runs]));
         for text in [report.to_text(), report.plain_html()] {
             assert!(text.contains(&format!("], {runs} runs")), "{text}");
-            assert!(text.contains(kind) && !text.contains(other), "{text}");
+            assert!(
+                text.contains(expected_phrase) && !text.contains(absent_phrase),
+                "{text}"
+            );
         }
     }
     let single_run_text = report_of(repeated_runs("raft", &ops[..1])).to_text();
@@ -230,12 +233,16 @@ fn loads_with_different_read_ratios_are_distinct() {
         read_ratio,
         ..run()
     };
-    let mixed = report_of([run_with("raft", 0.29), run_with("twophase", 0.0)].into_iter());
-    let text = mixed.to_text();
+    let mixed_report = report_of([run_with("raft", 0.29), run_with("twophase", 0.0)].into_iter());
+    let text = mixed_report.to_text();
     assert!(text.contains("B, 29 % reads"), "{text}");
-    assert!(!mixed.plain_html().contains("All under the same load"));
-    let same = report_of([run_with("raft", 0.9), run_with("paxos", 0.9)].into_iter());
-    let page = same.plain_html();
+    assert!(
+        !mixed_report
+            .plain_html()
+            .contains("All under the same load")
+    );
+    let uniform_report = report_of([run_with("raft", 0.9), run_with("paxos", 0.9)].into_iter());
+    let page = uniform_report.plain_html();
     assert!(page.contains("All under the same load") && page.contains("90 % reads"));
 }
 

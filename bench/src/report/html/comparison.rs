@@ -94,8 +94,8 @@ pub(super) fn heading(groups: &[RunGroup<'_>], group: &RunGroup<'_>) -> String {
 
 /// Keeps a number and its unit on one line.
 fn unbreakable_figure(figure: &str) -> Markup {
-    html! { @for (at, part) in figure.split(", ").filter(|part| !part.is_empty()).enumerate() {
-        @if at > 0 { ", " }
+    html! { @for (index, part) in figure.split(", ").filter(|part| !part.is_empty()).enumerate() {
+        @if index > 0 { ", " }
         span.whole { (part) }
     } }
 }
@@ -142,8 +142,8 @@ pub(super) fn comparison(groups: &[RunGroup<'_>]) -> Markup {
         @for regions in conditions::region_placements(groups) { p { "Regions: " (regions) "." } }
         (grid.finish())
         p.faint {
-            @if let Some(brackets) = range_description(groups) {
-                "Figures are medians of the repetitions; in brackets: " (brackets) ". "
+            @if let Some(range_description_text) = range_description(groups) {
+                "Figures are medians of the repetitions; in brackets: " (range_description_text) ". "
             }
             @if Family::are_mixed(groups) { "Ranks apply within each heading. " }
             @for note in summary::percentile_footnotes(groups) { (note) ". " }

@@ -43,11 +43,11 @@ impl Grid {
         let row = html! {
             tr class=[(!is_valid).then_some("invalid")] {
                 th scope="row" { (name) }
-                @for (at, (cell, column)) in cells.iter().zip(&self.columns[1..]).enumerate() {
-                    @if missing_cells > 0 && at + 1 == cells.len() {
+                @for (column_index, (cell, column)) in cells.iter().zip(&self.columns[1..]).enumerate() {
+                    @if missing_cells > 0 && column_index + 1 == cells.len() {
                         td.text colspan=(missing_cells + 1) { (cell) }
                     } @else {
-                        td class=[(at < self.text_columns).then_some("text")] data-label=(column) { (cell) }
+                        td class=[(column_index < self.text_columns).then_some("text")] data-label=(column) { (cell) }
                     }
                 }
             }
@@ -65,8 +65,8 @@ impl Grid {
     pub(super) fn finish(&self) -> Markup {
         html! {
             table class=(if self.columns.len() > MAX_WIDE_COLUMNS { "figures dense" } else { "figures" }) aria-label=(self.name) {
-                thead { tr { @for (at, column) in self.columns.iter().enumerate() {
-                    th class=[(at <= self.text_columns).then_some("text")] scope="col" { (column) }
+                thead { tr { @for (column_index, column) in self.columns.iter().enumerate() {
+                    th class=[(column_index <= self.text_columns).then_some("text")] scope="col" { (column) }
                 } } }
                 @for (heading, rows) in &self.bodies { tbody {
                     @if !heading.is_empty() {
@@ -91,8 +91,8 @@ pub(super) fn row_label(run: &Run, name: &str) -> Markup {
 
 /// A variant's name, which may wrap between its options.
 pub(super) fn breakable(name: &str) -> Markup {
-    html! { @for (at, part) in name.split_inclusive([':', '+']).enumerate() {
-        @if at > 0 { wbr; }
+    html! { @for (index, part) in name.split_inclusive([':', '+']).enumerate() {
+        @if index > 0 { wbr; }
         (part)
     } }
 }

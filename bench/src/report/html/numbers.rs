@@ -6,13 +6,16 @@ const VERBATIM_ELEMENTS: [&str; 2] = ["code", "style"];
 
 /// Replaces the spaces within numbers by no-break spaces. In `page`, every `<` must start a tag.
 pub(super) fn prevent_line_breaks(page: &str) -> String {
-    let element = |part: &str| match part.split_once('>') {
+    let convert_element = |part: &str| match part.split_once('>') {
         Some((tag, text)) if !VERBATIM_ELEMENTS.contains(&tag) => {
             format!("{tag}>{}", prevent_breaks_in_text(text))
         }
         _ => part.to_owned(),
     };
-    page.split('<').map(element).collect::<Vec<_>>().join("<")
+    page.split('<')
+        .map(convert_element)
+        .collect::<Vec<_>>()
+        .join("<")
 }
 
 fn prevent_breaks_in_text(text: &str) -> String {

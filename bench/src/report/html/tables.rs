@@ -55,14 +55,14 @@ fn table_per_group<const N: usize>(
 fn percentiles(groups: &[RunGroup<'_>]) -> Markup {
     let columns = ["p50", "p90", "p99", "p99.9", "max", "service p50"];
     let table = table_per_group(groups, "Latency of all operations", columns, |group| {
-        let time = |share, select: fn(&Latency) -> u64| {
+        let format_percentile = |share, select: fn(&Latency) -> u64| {
             group.percentile(share, |run| Some(run.latency_us), select)
         };
         [
-            time(0.5, |latency| latency.p50),
-            time(0.9, |latency| latency.p90),
-            time(0.99, |latency| latency.p99),
-            time(0.999, |latency| latency.p999),
+            format_percentile(0.5, |latency| latency.p50),
+            format_percentile(0.9, |latency| latency.p90),
+            format_percentile(0.99, |latency| latency.p99),
+            format_percentile(0.999, |latency| latency.p999),
             micros(group.response_time(|latency| latency.max)),
             micros(group.service_time(|latency| latency.p50)),
         ]
@@ -90,21 +90,22 @@ fn costs(groups: &[RunGroup<'_>]) -> Markup {
         "largest node",
     ];
     let table = table_per_group(groups, "Cost of one operation", columns, |group| {
-        let stage = |select: fn(&Stages) -> f64| {
+        let format_stage = |select: fn(&Stages) -> f64| {
             micros(group.median(|run| figure_or_nan(&run.stages_us, select)))
         };
-        let memory = group.median(|run| figure_or_nan(&run.rss_bytes_max, |bytes| *bytes as f64));
+        let memory_bytes =
+            group.median(|run| figure_or_nan(&run.rss_bytes_max, |bytes| *bytes as f64));
         [
             decimals(group.cost(|cost| cost.messages), 2),
             format_thousands(group.cost(|cost| cost.bytes)),
             decimals(group.cost(|cost| cost.syncs), 3),
             micros(group.cost(|cost| cost.cpu_us)),
             group.idle_cpu_text().unwrap_or_else(|| "–".to_owned()),
-            stage(|stages| stages.queue),
-            stage(|stages| stages.sync),
-            stage(|stages| stages.network),
-            stage(|stages| stages.apply),
-            format!("{} MiB", format_thousands(memory / 1_048_576.0)),
+            format_stage(|stages| stages.queue),
+            format_stage(|stages| stages.sync),
+            format_stage(|stages| stages.network),
+            format_stage(|stages| stages.apply),
+            format!("{} MiB", format_thousands(memory_bytes / 1_048_576.0)),
         ]
     });
     html! {
@@ -147,11 +148,11 @@ fn faults(groups: &[RunGroup<'_>]) -> Option<Markup> {
     for run in sorted(groups).into_iter().flat_map(|group| &group.runs) {
         for fault in &run.faults {
             let measured_fault = Some(fault).filter(|_| run.has_figures() && run.is_safe());
-            let outage = measured_fault.map_or(f64::NAN, |fault| fault.effective_outage_ms());
+            let outage_ms = measured_fault.map_or(f64::NAN, |fault| fault.effective_outage_ms());
             let mut cells = vec![
                 summary::describe_fault(fault),
                 run.repetition.to_string(),
-                summary::format_outage(run, fault, outage),
+                summary::format_outage(run, fault, outage_ms),
                 ms(measured_fault.and_then(|fault| fault.served_ms)),
             ];
             let phases = measured_fault
@@ -169,17 +170,17 @@ fn faults(groups: &[RunGroup<'_>]) -> Option<Markup> {
             );
         }
     }
-    let mut medians = Grid::new("Outages", outages::COLUMNS, 2);
+    let mut median_grid = Grid::new("Outages", outages::COLUMNS, 2);
     for (group, row) in outages::rows(groups) {
         let cells: Vec<_> = row[1..].iter().cloned().map(text_cell).collect();
-        medians.add_row(
+        median_grid.add_row(
             &row_label(group.first(), &row[0]),
             group.first().verdict.valid,
             &cells,
         );
     }
     (!grid.is_empty()).then(|| html! {
-        @if !medians.is_empty() { p { (outages::LEGEND) } (medians.finish()) }
+        @if !median_grid.is_empty() { p { (outages::LEGEND) } (median_grid.finish()) }
         (grid.finish())
         p.faint {
             "Detect lasts until a survivor stops following the old leader, elect until a survivor leads, and first "
@@ -191,8 +192,8 @@ fn faults(groups: &[RunGroup<'_>]) -> Option<Markup> {
 }
 
 /// Results of the searches, the highest rate first.
-pub(super) fn searches(found: &[SearchResult<'_>]) -> Part {
-    let Some(first) = found.first() else {
+pub(super) fn searches(results: &[SearchResult<'_>]) -> Part {
+    let Some(first) = results.first() else {
         return part("", None);
     };
     let columns = [
@@ -204,21 +205,21 @@ pub(super) fn searches(found: &[SearchResult<'_>]) -> Part {
         "p99",
     ];
     let mut grid = Grid::new("Highest rate", columns, 0);
-    for found in found {
+    for result in results {
         let cells = [
-            html! { (found.searches.iter().map(|search| search.steps.len()).sum::<usize>()) },
-            text_cell(found.rate_text()),
-            html! { @for share in &found.shares { (share.percent) " %" br; } },
-            html! { @for share in &found.shares { (micros(share.p50)) br; } },
-            html! { @for share in &found.shares { (micros(share.p99)) br; } },
+            html! { (result.searches.iter().map(|search| search.steps.len()).sum::<usize>()) },
+            text_cell(result.rate_text()),
+            html! { @for share in &result.shares { (share.percent) " %" br; } },
+            html! { @for share in &result.shares { (micros(share.p50)) br; } },
+            html! { @for share in &result.shares { (micros(share.p99)) br; } },
         ];
-        grid.add_row(&text_cell(found.algorithm), true, &cells);
+        grid.add_row(&text_cell(result.algorithm), true, &cells);
     }
-    let all_searches = found.iter().flat_map(|found| &found.searches);
+    let all_searches = results.iter().flat_map(|result| &result.searches);
     let content = html! {
         (grid.finish())
-        ul { @for found in found { @if let Some(ending) = found.stop_reason() {
-            li { (found.algorithm) ": " (ending) }
+        ul { @for result in results { @if let Some(stop_reason) = result.stop_reason() {
+            li { (result.algorithm) ": " (stop_reason) }
         } } }
         details {
             summary { "Every rate that was tried" }
@@ -262,7 +263,7 @@ fn coordinated_omission(groups: &[RunGroup<'_>]) -> Option<Markup> {
     }
     (!rows.is_empty()).then(|| html! {
         (grid.finish())
-        ul { @for (group, _, widest) in &rows { li { (group.first().title()) ": " (widest.sentence()) "." } } }
+        ul { @for (group, _, widest_gap) in &rows { li { (group.first().title()) ": " (widest_gap.sentence()) "." } } }
         p.faint {
             "During an outage a closed loop sends nothing, so those requests are missing from its figures: "
             "coordinated omission. An open loop continues, and every operation waits from its intended start."

@@ -144,16 +144,16 @@ mod tests {
         (run.throughput_ops, run.rss_bytes_max) = (f64::NAN, 0);
         run.timeline[0].p50 = 0;
         let value = serde_json::to_value(&report).unwrap();
-        let first = &value["runs"][0];
+        let first_run = &value["runs"][0];
         for name in [
             "latency_us",
             "per_operation",
             "throughput_ops",
             "rss_bytes_max",
         ] {
-            assert!(first[name].is_null(), "{name}");
+            assert!(first_run[name].is_null(), "{name}");
         }
-        assert!(first["timeline"][0]["p50"].is_null());
+        assert!(first_run["timeline"][0]["p50"].is_null());
         let parsed: Report = serde_json::from_value(value).unwrap();
         assert!(parsed.runs[0].throughput_ops.is_nan());
         assert_eq!(parsed.runs[0].latency_us, Latency::default());
@@ -184,9 +184,12 @@ mod tests {
     /// Earlier releases wrote zeros.
     #[test]
     fn a_report_of_the_first_release_reads_the_same() {
-        let zeros = serde_json::to_string(&Stages::default()).unwrap();
+        let zero_stages_json = serde_json::to_string(&Stages::default()).unwrap();
         let old = SAMPLE
-            .replace("\"stages_us\": null", &format!("\"stages_us\": {zeros}"))
+            .replace(
+                "\"stages_us\": null",
+                &format!("\"stages_us\": {zero_stages_json}"),
+            )
             .replace("\"rss_bytes_max\": null", "\"rss_bytes_max\": 0");
         assert_ne!(old, SAMPLE);
         let [old, new] =

@@ -131,14 +131,14 @@ impl<'g, 'a> Results<'g, 'a> {
                 .get("backoff")
                 .is_some_and(|policy| policy == "none")
         };
-        let livelock = format!(
+        let livelock_subject = format!(
             "Livelock with a timeout of {}",
             short_time(timeout_ms as f64 * 1e3)
         );
-        let livelocks = match livelocked_runs.iter().all(lacks_backoff) {
+        let livelock_sentence = match livelocked_runs.iter().all(lacks_backoff) {
             true if livelocked_runs.is_empty() => None,
-            true => Some(format!("{livelock}: only without back-off.")),
-            false => self.list_sentence(&livelock, &livelocked_runs),
+            true => Some(format!("{livelock_subject}: only without back-off.")),
+            false => self.list_sentence(&livelock_subject, &livelocked_runs),
         };
         let mut columns = self.goodput_columns();
         columns.retain(|(_, _, value)| [self.lowest, self.highest].contains(value));
@@ -155,14 +155,14 @@ impl<'g, 'a> Results<'g, 'a> {
         (
             vec![
                 self.ranking_sentence(&subject, Measure::Goodput, self.representatives()),
-                livelocks,
+                livelock_sentence,
             ],
             columns,
         )
     }
 
     fn failover(&self, downtime_ms: u64) -> Draft {
-        let kills = |group: &RunGroup<'_>| -> usize {
+        let count_kills = |group: &RunGroup<'_>| -> usize {
             group
                 .runs
                 .iter()
@@ -172,7 +172,7 @@ impl<'g, 'a> Results<'g, 'a> {
         let min_kills = self
             .groups_at_highest()
             .filter(|group| is_usable(group))
-            .map(kills)
+            .map(count_kills)
             .min();
         let outage_subject = format!(
             "Write outage, median of {}",
@@ -208,10 +208,10 @@ impl<'g, 'a> Results<'g, 'a> {
         let region = self
             .groups_at_highest()
             .find_map(|group| group.first().regions.first());
-        let leader = region.map_or("on node 1".to_owned(), |region| {
+        let leader_location = region.map_or("on node 1".to_owned(), |region| {
             format!("in {}", printable(region))
         });
-        let writes_subject = format!("Writes, mean of the sites, any leader {leader}");
+        let writes_subject = format!("Writes, mean of the sites, any leader {leader_location}");
         (
             vec![
                 self.ranking_sentence(&writes_subject, Measure::SiteWrite, self.representatives()),
@@ -224,7 +224,7 @@ impl<'g, 'a> Results<'g, 'a> {
         )
     }
 
-    fn cluster_size(&self, hosts: usize) -> Draft {
+    fn cluster_size(&self, host_count: usize) -> Draft {
         let share = |row: &Vec<&'g RunGroup<'a>>| {
             let goodput = |nodes| Measure::Goodput.median_of(self.group_at(row, nodes)?);
             let share = goodput(self.highest)? / goodput(self.lowest).filter(|rate| *rate > 0.0)?;
@@ -239,7 +239,7 @@ impl<'g, 'a> Results<'g, 'a> {
             "Throughput of {} relative to {}, on {} (not ranked): {}.",
             phrase(self.axis, self.highest),
             self.lowest,
-            count_with_noun(hosts.max(1) as f64, "machine"),
+            count_with_noun(host_count.max(1) as f64, "machine"),
             shares.join(", ")
         );
         (
@@ -273,16 +273,16 @@ impl<'g, 'a> Results<'g, 'a> {
             Measure::Goodput => (-1.0, " > "),
             _ => (1.0, " < "),
         };
-        let mut ranked: Vec<_> = groups
+        let mut ranked_groups: Vec<_> = groups
             .filter_map(|group| Some((group, measure.median_of(group)?)))
             .collect();
-        ranked.sort_by(|(a, x), (b, y)| {
+        ranked_groups.sort_by(|(a, x), (b, y)| {
             a.family
                 .cmp(&b.family)
                 .then((sign * x).total_cmp(&(sign * y)))
         });
         let (mut text, mut previous) = (subject.to_owned(), None::<&RunGroup<'_>>);
-        for (group, value) in ranked {
+        for (group, value) in ranked_groups {
             text.push_str(match previous.replace(group) {
                 None => ": ",
                 Some(previous) if previous.family != group.family => "; ",

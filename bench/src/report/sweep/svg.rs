@@ -54,19 +54,19 @@ struct Scale {
 impl Scale {
     fn covering(values: &[f64]) -> Self {
         let highest = values.iter().copied().fold(0.0, f64::max);
-        let positive = values
+        let positive_values = values
             .iter()
             .copied()
             .filter(|value| *value >= LOG_AXIS_MIN);
-        let lowest = positive.fold(highest, f64::min);
+        let lowest = positive_values.fold(highest, f64::min);
         if highest > MAX_LINEAR_SPAN * lowest {
             let powers = lowest.log10().floor() as i32..=highest.log10().ceil() as i32;
-            let zero = values
+            let zero_tick = values
                 .iter()
                 .any(|value| *value < LOG_AXIS_MIN)
                 .then_some(0.0);
             return Self {
-                ticks: zero
+                ticks: zero_tick
                     .into_iter()
                     .chain(powers.map(|p| 10_f64.powi(p)))
                     .collect(),
@@ -117,18 +117,18 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
     let y_scale = Scale::covering(&values);
     let (columns, rows) = (panel.values.len(), y_scale.ticks.len());
     // Series are shifted by a few pixels, so that equal values do not hide each other.
-    let coordinates = |number: usize, point: &Point, value: f64| {
-        let shift = (number as f64 - (series.len() - 1) as f64 / 2.0) * 4.0 / WIDTH;
+    let coordinates = |series_index: usize, point: &Point, value: f64| {
+        let shift = (series_index as f64 - (series.len() - 1) as f64 / 2.0) * 4.0 / WIDTH;
         let x = point.position as f64 + shift * columns as f64;
         (x, y_scale.y(value))
     };
-    let x_text = |x: f64| match panel.values[x.round() as usize] {
+    let format_x = |x: f64| match panel.values[x.round() as usize] {
         value if value.fract() == 0.0 => format_thousands(value),
         value => value.to_string(),
     };
-    let y_text = |y: f64| figure.format_value(y_scale.ticks[y.round() as usize]);
-    let x = Axis(-0.45..columns as f64 - 0.55, columns, &x_text);
-    let y = Axis(0.0..(rows - 1) as f64, rows, &y_text);
+    let format_y = |y: f64| figure.format_value(y_scale.ticks[y.round() as usize]);
+    let x = Axis(-0.45..columns as f64 - 0.55, columns, &format_x);
+    let y = Axis(0.0..(rows - 1) as f64, rows, &format_y);
     let scale_suffix = if y_scale.is_logarithmic {
         ", log scale"
     } else {
@@ -140,10 +140,10 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
         .floor()
         .min(14.0);
     render_svg(&name, (42, 6), x, y, |chart| {
-        for (number, (Series { style, .. }, points)) in series.iter().enumerate() {
+        for (series_index, (Series { style, .. }, points)) in series.iter().enumerate() {
             let medians = points
                 .iter()
-                .map(|point| coordinates(number, point, point.median));
+                .map(|point| coordinates(series_index, point, point.median));
             chart.draw_series(style.line(medians.collect(), style.rgb().stroke_width(2)))?;
         }
         Ok(html! { g font-family="sans-serif" font-size="14" {
@@ -152,9 +152,9 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
             text x=(WIDTH / 2.0 + 25.0) y=(CHART_SIZE.1 - 6) text-anchor="middle" {
                 (axis.label()) @if axis == Setting::Payload { " (bytes)" }
             }
-            @for (number, (series, points)) in series.iter().enumerate() {
+            @for (series_index, (series, points)) in series.iter().enumerate() {
                 @for point in points {
-                    @let pixel = |value| chart.backend_coord(&coordinates(number, point, value));
+                    @let pixel = |value| chart.backend_coord(&coordinates(series_index, point, value));
                     @let (x, y) = pixel(point.median);
                     g stroke=(series.style.colour()) fill=(series.style.colour()) {
                         title {

@@ -88,9 +88,12 @@ pub(super) fn comparison_table(groups: &[RunGroup<'_>]) -> String {
         &["read p50", "write p50", "service p99", "not done"],
     ];
     let table = layout.render();
-    let marks = summary::percentile_footnotes(groups).into_iter();
-    let marks: String = marks.map(|note| format!("{note}\n")).collect();
-    format!("{shared_conditions}{}{table}{marks}", region_lines(groups))
+    let footnotes = summary::percentile_footnotes(groups).into_iter();
+    let footnotes: String = footnotes.map(|note| format!("{note}\n")).collect();
+    format!(
+        "{shared_conditions}{}{table}{footnotes}",
+        region_lines(groups)
+    )
 }
 
 /// One column. A value that is the same in all rows need not be shown in each.
@@ -245,8 +248,8 @@ fn incomplete_operations_cell(group: &RunGroup<'_>) -> String {
         (group.count(|run| run.aborted), "aborted"),
         (group.count(|run| run.timeouts), "timed out"),
     ];
-    let nonzero = parts.iter().filter(|(count, _)| !count.is_zero());
-    let text: Vec<_> = nonzero
+    let nonzero_counts = parts.iter().filter(|(count, _)| !count.is_zero());
+    let text: Vec<_> = nonzero_counts
         .map(|(count, label)| format!("{count} {label}"))
         .collect();
     text.join(", ")

@@ -58,17 +58,17 @@ fn an_outage_is_seen_beside_fast_baselines() {
 #[test]
 fn a_run_of_one_second_is_a_dot_in_the_timeline() {
     let run = sample().runs.remove(0);
-    let dots = |run: &Run| {
+    let count_dots = |run: &Run| {
         let svg = chart::throughput(&[(chart::Style::default(), run)]).expect("it has a second");
         svg.matches("<circle").count()
     };
-    assert_eq!((run.timeline.len(), dots(&run)), (1, 1));
-    let mut longer = run.clone();
-    longer.timeline.push(model::TimelinePoint {
+    assert_eq!((run.timeline.len(), count_dots(&run)), (1, 1));
+    let mut longer_run = run.clone();
+    longer_run.timeline.push(model::TimelinePoint {
         second: 1,
         ..run.timeline[0]
     });
-    assert_eq!(dots(&longer), 0, "a line is enough");
+    assert_eq!(count_dots(&longer_run), 0, "a line is enough");
 }
 
 /// `cluster --clients 1,8,64` produces such loads.
@@ -84,15 +84,15 @@ fn loads_with_different_numbers_of_clients_are_one_curve() {
     });
     report.runs = loads.into();
     // Lines with two points reach up to the 99th percentile.
-    let curves = |report: &Report| {
+    let count_curves = |report: &Report| {
         let page = report.plain_html();
         let lines = lines(&page, "Response time over", "#3377CC").into_iter();
         lines.filter(|points| points.len() == 3).count()
     };
-    assert_eq!(curves(&report), 1);
+    assert_eq!(count_curves(&report), 1);
     // `peers` also varies the payload.
     report.runs[2].payload = 65_536;
-    assert_eq!(curves(&report), 0, "other values are another curve");
+    assert_eq!(count_curves(&report), 0, "other values are another curve");
 }
 
 /// Checks that every tag is closed, in the right order.
@@ -111,8 +111,8 @@ fn assert_is_xml(text: &str) {
 
 #[test]
 fn drawings_are_standalone_files() {
-    let temporary = tempfile::tempdir().expect("a temporary directory");
-    let dir = temporary.path().join("drawings");
+    let temp_dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = temp_dir.path().join("drawings");
     let mut report = report();
     report.runs.truncate(1);
     let mut other = report.runs[0].clone();

@@ -4,8 +4,8 @@ use super::*;
 
 #[test]
 fn a_directory_is_written_and_read_back() {
-    let temporary = tempfile::tempdir().expect("a temporary directory");
-    let dir = temporary.path().join("report");
+    let temp_dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = temp_dir.path().join("report");
     let report = report();
     report.write(&dir).unwrap();
     assert_eq!(Report::read(&dir).unwrap(), report);
@@ -16,10 +16,10 @@ fn a_directory_is_written_and_read_back() {
         Report::rebuild(path).unwrap();
         fs::remove_file(Report::page(path)).unwrap();
     }
-    let other = report
+    let other_schema_json = report
         .to_json()
         .replacen("\"schema\": 1", "\"schema\": 2", 1);
-    fs::write(dir.join("report.json"), other).unwrap();
+    fs::write(dir.join("report.json"), other_schema_json).unwrap();
     let error = Report::read(&dir).unwrap_err().to_string();
     assert!(
         error.ends_with("has schema 2, this program reads 1"),
@@ -36,8 +36,8 @@ fn a_directory_is_written_and_read_back() {
 
 #[test]
 fn all_runs_are_exported_as_csv() {
-    let temporary = tempfile::tempdir().expect("a temporary directory");
-    let dir = temporary.path().join("table");
+    let temp_dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = temp_dir.path().join("table");
     let mut report = report();
     let aborted_run = &mut report.runs[2];
     (aborted_run.throughput_ops, aborted_run.operations) = (f64::NAN, 0);
@@ -84,8 +84,8 @@ fn all_runs_are_exported_as_csv() {
 /// The default page would show the figures of another measurement.
 #[test]
 fn a_report_under_another_name_has_a_page_of_its_own() {
-    let temporary = tempfile::tempdir().expect("a temporary directory");
-    let dir = temporary.path().join("page");
+    let temp_dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = temp_dir.path().join("page");
     report().write(&dir).unwrap();
     let page = |name: &str| fs::read(dir.join(name)).unwrap();
     let default_page = page("report.html");
@@ -98,22 +98,31 @@ fn a_report_under_another_name_has_a_page_of_its_own() {
 
 #[test]
 fn a_parse_error_names_the_line() {
-    let temporary = tempfile::tempdir().expect("a temporary directory");
-    let file = temporary.path().join("edited.json");
+    let temp_dir = tempfile::tempdir().expect("a temporary directory");
+    let file = temp_dir.path().join("edited.json");
     let report = report().to_json();
-    let line = |text: &str| report.lines().position(|line| line.contains(text)).unwrap() + 1;
-    let nodes = "\"nodes\": 3,";
-    for (edited, expected) in [
+    let line_number_of = |text: &str| {
+        report
+            .lines()
+            .position(|line_number_of| line_number_of.contains(text))
+            .unwrap()
+            + 1
+    };
+    let nodes_field = "\"nodes\": 3,";
+    for (edited_text, expected) in [
         (
-            format!("{nodes}\n{nodes}"),
-            format!("duplicate field `nodes` at line {}", line(nodes) + 1),
+            format!("{nodes_field}\n{nodes_field}"),
+            format!(
+                "duplicate field `nodes` at line {}",
+                line_number_of(nodes_field) + 1
+            ),
         ),
         (
             "\"nodes\": \"3\",".to_owned(),
-            format!("expected u32 at line {}", line(nodes)),
+            format!("expected u32 at line {}", line_number_of(nodes_field)),
         ),
     ] {
-        fs::write(&file, report.replacen(nodes, &edited, 1)).unwrap();
+        fs::write(&file, report.replacen(nodes_field, &edited_text, 1)).unwrap();
         let ReportError::Malformed { source, .. } = Report::read(&file).unwrap_err() else {
             panic!("it is no report");
         };
@@ -124,8 +133,8 @@ fn a_parse_error_names_the_line() {
 
 #[test]
 fn a_directory_has_only_the_runs_of_its_last_report() {
-    let temporary = tempfile::tempdir().expect("a temporary directory");
-    let dir = temporary.path().join("again");
+    let temp_dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = temp_dir.path().join("again");
     let mut report = report();
     report.write(&dir).unwrap();
     let user_files = ["2026-12-24.json", "000-notes.json"];
@@ -148,8 +157,8 @@ fn a_directory_has_only_the_runs_of_its_last_report() {
 /// For example, a saved baseline that a wrong `--out` points to.
 #[test]
 fn a_write_protected_file_is_left_unchanged() {
-    let temporary = tempfile::tempdir().expect("a temporary directory");
-    let file = temporary.path().join("protected");
+    let temp_dir = tempfile::tempdir().expect("a temporary directory");
+    let file = temp_dir.path().join("protected");
     write(&file, "before").unwrap();
     let mut permissions = fs::metadata(&file).unwrap().permissions();
     permissions.set_readonly(true);

@@ -146,9 +146,9 @@ impl DeposedCluster {
 
     /// Cuts the old coordinator and its participant off from the others, or reconnects them.
     pub(super) fn set_partitioned(&mut self, is_partitioned: bool) {
-        for isolated in [self.old_coordinator, self.participant] {
+        for isolated_node in [self.old_coordinator, self.participant] {
             for other in self.others.clone() {
-                for (from, to) in [(isolated, other), (other, isolated)] {
+                for (from, to) in [(isolated_node, other), (other, isolated_node)] {
                     match is_partitioned {
                         true => self.world.cut(from, to),
                         false => self.world.mend(from, to),

@@ -124,11 +124,11 @@ fn a_newer_snapshot_may_come_while_the_disk_writes_an_older_one() {
                 coming: Vec::new(),
                 size: part.len() as u64,
             });
-            let install = raft::Message::InstallSnapshot {
+            let install_message = raft::Message::InstallSnapshot {
                 term,
                 manifest: manifest.clone(),
             };
-            machine.receive(leader, Message::Group(install));
+            machine.receive(leader, Message::Group(install_message));
             // An undecodable copy is dropped, and does not displace the valid snapshot.
             let invalid_snapshot = Message::Snapshot {
                 manifest: manifest.clone(),
@@ -146,9 +146,9 @@ fn a_newer_snapshot_may_come_while_the_disk_writes_an_older_one() {
             )
         })
         .collect();
-    for (restored, lsn) in (1..).zip(snapshot_lsns) {
+    for (restored_count, lsn) in (1..).zip(snapshot_lsns) {
         machine.complete_sync(lsn);
-        assert_eq!(machine.protocol.status().restored, restored);
+        assert_eq!(machine.protocol.status().restored, restored_count);
     }
 }
 
@@ -211,10 +211,10 @@ fn a_lagging_machine_catches_up_by_snapshot() {
         .start(node_index)
         .expect("every promise holds");
     cluster.run_for_ms(5_000);
-    let after_restart = status(&cluster, cluster.old_coordinator);
+    let status_after_restart = status(&cluster, cluster.old_coordinator);
     assert!(
-        after_restart.restored == 1 && after_restart.run >= host_status.run,
-        "{after_restart:?}"
+        status_after_restart.restored == 1 && status_after_restart.run >= host_status.run,
+        "{status_after_restart:?}"
     );
 }
 
@@ -231,22 +231,23 @@ fn no_snapshot_is_taken_to_reclaim_space_while_one_is_sent() {
     };
     let (mut cluster, host) = cluster_with_partitioned_host(options);
     let others = cluster.others.clone();
-    let compacted = |cluster: &DeposedCluster| {
+    let compacted_index = |cluster: &DeposedCluster| {
         let protocol = cluster.world.protocol(host).expect("it runs");
         protocol.status().compacted
     };
-    let request_reclaim =
-        |cluster: &mut DeposedCluster, before| cluster.input(host, Input::Reclaim(before));
+    let request_reclaim = |cluster: &mut DeposedCluster, reclaim_lsn| {
+        cluster.input(host, Input::Reclaim(reclaim_lsn))
+    };
     let last_lsn =
         |cluster: &DeposedCluster| cluster.world.records(host).map(|(lsn, ..)| lsn).max();
     for token in 1..=20 {
         cluster.begin_at(host, &others, 100 + token);
         cluster.run_for_ms(100);
     }
-    let before = last_lsn(&cluster).expect("records");
-    (0..2).for_each(|_| request_reclaim(&mut cluster, before));
+    let reclaim_lsn = last_lsn(&cluster).expect("records");
+    (0..2).for_each(|_| request_reclaim(&mut cluster, reclaim_lsn));
     cluster.run_for_ms(100);
-    let first_snapshot_index = compacted(&cluster);
+    let first_snapshot_index = compacted_index(&cluster);
     assert!(first_snapshot_index > Index::ZERO, "no snapshot");
 
     let parts_before = cluster.world.sent_of("Snapshot");
@@ -257,21 +258,21 @@ fn no_snapshot_is_taken_to_reclaim_space_while_one_is_sent() {
         cluster.world.step().expect("every promise holds");
         cluster.deliver_events();
     }
-    let before = last_lsn(&cluster).expect("records").next();
+    let reclaim_lsn = last_lsn(&cluster).expect("records").next();
     for token in 1..=10 {
         cluster.begin_at(host, &others, 200 + token);
         cluster.run_for_ms(10);
-        request_reclaim(&mut cluster, before);
+        request_reclaim(&mut cluster, reclaim_lsn);
     }
-    let parts = cluster.world.sent_of("Snapshot") - parts_before;
+    let parts_sent = cluster.world.sent_of("Snapshot") - parts_before;
     assert_eq!(
-        compacted(&cluster),
+        compacted_index(&cluster),
         first_snapshot_index,
-        "after {parts} parts"
+        "after {parts_sent} parts"
     );
     // The cluster still makes progress.
     cluster.run_for_ms(5);
-    assert!(cluster.world.sent_of("Snapshot") - parts_before > parts);
+    assert!(cluster.world.sent_of("Snapshot") - parts_before > parts_sent);
 }
 
 /// Clients keep writing, so newer snapshots are taken while chunks of one are in flight.
@@ -286,7 +287,7 @@ fn a_lagging_machine_catches_up_while_clients_write() {
     };
     let (mut cluster, host) = cluster_with_partitioned_host(options);
     let others = cluster.others.clone();
-    let restored = |cluster: &DeposedCluster| {
+    let restored_count = |cluster: &DeposedCluster| {
         let protocol = cluster
             .world
             .protocol(cluster.old_coordinator)
@@ -297,10 +298,10 @@ fn a_lagging_machine_catches_up_while_clients_write() {
         cluster.begin_at(host, &others, 100 + token);
         cluster.run_for_ms(20);
         if token == 100 {
-            assert_eq!(restored(&cluster), 0);
+            assert_eq!(restored_count(&cluster), 0);
             cluster.set_partitioned(false);
         }
-        if restored(&cluster) > 0 {
+        if restored_count(&cluster) > 0 {
             return;
         }
     }

@@ -23,7 +23,7 @@ impl ser::Error for Error {
     }
 }
 
-type Hashed = Result<u64, Error>;
+type HashResult = Result<u64, Error>;
 
 fn hash_bytes(bytes: &[u8]) -> u64 {
     let mut hasher = StableHasher::default();
@@ -55,7 +55,7 @@ impl<'a> Hasher<'a> {
         }
     }
 
-    fn hash_with_label<T: Serialize + ?Sized>(self, label: &str, value: &T) -> Hashed {
+    fn hash_with_label<T: Serialize + ?Sized>(self, label: &str, value: &T) -> HashResult {
         Ok(hash_pair(
             hash_bytes(label.as_bytes()),
             value.serialize(self)?,
@@ -86,7 +86,7 @@ impl Compound<'_> {
         Ok(self.hasher.0.check_cancelled()?)
     }
 
-    fn finish(self) -> Hashed {
+    fn finish(self) -> HashResult {
         Ok(hash_pair(self.ordered_hash, self.unordered_sum))
     }
 }
@@ -94,7 +94,7 @@ impl Compound<'_> {
 /// Integers are widened, so that a program may widen a field without changing the hash.
 macro_rules! integers {
     ($($method:ident: $type:ty),*) => {$(
-        fn $method(self, value: $type) -> Hashed {
+        fn $method(self, value: $type) -> HashResult {
             self.serialize_i128(value.into())
         }
     )*};
@@ -115,56 +115,60 @@ impl<'a> ser::Serializer for Hasher<'a> {
     integers!(serialize_u8: u8, serialize_u16: u16, serialize_u32: u32, serialize_u64: u64);
     integers!(serialize_bool: bool);
 
-    fn serialize_i128(self, value: i128) -> Hashed {
+    fn serialize_i128(self, value: i128) -> HashResult {
         Ok(hash_bytes(&value.to_le_bytes()))
     }
 
-    fn serialize_u128(self, value: u128) -> Hashed {
+    fn serialize_u128(self, value: u128) -> HashResult {
         Ok(hash_bytes(&value.to_le_bytes()))
     }
 
-    fn serialize_f32(self, value: f32) -> Hashed {
+    fn serialize_f32(self, value: f32) -> HashResult {
         self.serialize_f64(value.into())
     }
 
-    fn serialize_f64(self, value: f64) -> Hashed {
+    fn serialize_f64(self, value: f64) -> HashResult {
         // The bits of a NaN depend on the processor.
         self.hash_with_label("float", &(!value.is_nan()).then(|| value.to_bits()))
     }
 
-    fn serialize_char(self, value: char) -> Hashed {
+    fn serialize_char(self, value: char) -> HashResult {
         self.serialize_u32(value.into())
     }
 
-    fn serialize_str(self, value: &str) -> Hashed {
+    fn serialize_str(self, value: &str) -> HashResult {
         self.serialize_bytes(value.as_bytes())
     }
 
-    fn serialize_bytes(self, value: &[u8]) -> Hashed {
+    fn serialize_bytes(self, value: &[u8]) -> HashResult {
         Ok(hash_bytes(value))
     }
 
-    fn serialize_none(self) -> Hashed {
+    fn serialize_none(self) -> HashResult {
         self.serialize_unit()
     }
 
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Hashed {
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> HashResult {
         self.hash_with_label("some", value)
     }
 
-    fn serialize_unit(self) -> Hashed {
+    fn serialize_unit(self) -> HashResult {
         Ok(0)
     }
 
-    fn serialize_unit_struct(self, _: &'static str) -> Hashed {
+    fn serialize_unit_struct(self, _: &'static str) -> HashResult {
         self.serialize_unit()
     }
 
-    fn serialize_unit_variant(self, _: &'static str, _: u32, variant: &'static str) -> Hashed {
+    fn serialize_unit_variant(self, _: &'static str, _: u32, variant: &'static str) -> HashResult {
         self.hash_with_label(variant, &())
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &'static str, value: &T) -> Hashed {
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(
+        self,
+        _: &'static str,
+        value: &T,
+    ) -> HashResult {
         value.serialize(self)
     }
 
@@ -174,7 +178,7 @@ impl<'a> ser::Serializer for Hasher<'a> {
         _: u32,
         variant: &'static str,
         value: &T,
-    ) -> Hashed {
+    ) -> HashResult {
         self.hash_with_label(variant, value)
     }
 
@@ -218,7 +222,7 @@ impl<'a> ser::Serializer for Hasher<'a> {
         Ok(self.compound(variant))
     }
 
-    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Hashed {
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> HashResult {
         let (mut sequence, mut items) = (self.compound("sequence"), items.into_iter());
         match is_unordered::<I>() {
             true => items.try_for_each(|item| sequence.insert(0, &item))?,
@@ -242,7 +246,7 @@ macro_rules! sequences {
                 self.push(item)
             }
 
-            fn end(self) -> Hashed {
+            fn end(self) -> HashResult {
                 self.finish()
             }
         }
@@ -266,7 +270,7 @@ macro_rules! structs {
                 self.insert(hash_bytes(name.as_bytes()), value)
             }
 
-            fn end(self) -> Hashed {
+            fn end(self) -> HashResult {
                 self.finish()
             }
         }
@@ -288,7 +292,7 @@ impl ser::SerializeMap for Compound<'_> {
         self.insert(self.pending_key_hash, value)
     }
 
-    fn end(self) -> Hashed {
+    fn end(self) -> HashResult {
         self.finish()
     }
 }

@@ -145,7 +145,7 @@ impl Work {
         note: &Bytes,
     ) -> Vec<(NodeId, Bytes)> {
         updates.sort_by_key(|update| update.node);
-        let updates_by_node = updates.chunk_by(|one, next| one.node == next.node);
+        let updates_by_node = updates.chunk_by(|previous, next| previous.node == next.node);
         let encode = |updates: &[Update]| {
             let mut out = Vec::with_capacity(Self::max_encoded_len(updates, note));
             Self::put(age, updates, note, &mut out);

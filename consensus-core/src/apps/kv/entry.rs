@@ -105,15 +105,22 @@ mod tests {
     #[test]
     fn a_shorter_value_gives_memory_back() {
         let mut entry = Entry::new(b"key");
-        let mut capacity = |bytes| {
-            let value = vec![bytes as u8; bytes];
+        let mut capacity_after_set = |value_bytes| {
+            let value = vec![value_bytes as u8; value_bytes];
             entry.set(&value);
             assert_eq!((entry.key(), entry.value()), (&b"key"[..], &value[..]));
             entry.bytes().len() - 3
         };
-        assert_eq!(capacity(1 << 20), 1 << 20);
-        assert_eq!(capacity(600 << 10), 1 << 20, "the buffer is reused");
-        assert_eq!([5_000, 7, 100, 200].map(capacity), [5_000, 7, 100, 200]);
+        assert_eq!(capacity_after_set(1 << 20), 1 << 20);
+        assert_eq!(
+            capacity_after_set(600 << 10),
+            1 << 20,
+            "the buffer is reused"
+        );
+        assert_eq!(
+            [5_000, 7, 100, 200].map(capacity_after_set),
+            [5_000, 7, 100, 200]
+        );
     }
 
     #[test]

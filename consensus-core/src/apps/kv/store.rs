@@ -158,8 +158,8 @@ fn hash(key: &[u8]) -> u64 {
 
 /// The partition for `hash`. Uses different bits than the partition's own hash table.
 #[inline]
-const fn partition_index(hash: u64, partitions: usize) -> usize {
-    (hash >> 12) as usize & (partitions - 1)
+const fn partition_index(hash: u64, partition_count: usize) -> usize {
+    (hash >> 12) as usize & (partition_count - 1)
 }
 
 /// Distributes the entries of `only_partition` over [`PARTITIONS`] partitions.
@@ -211,8 +211,8 @@ impl KeyValue {
     }
 
     fn get(&self, index: Index, key: &Bytes) -> Outcome {
-        self.with_entry(key, |stored| {
-            let (version, value) = stored.map_or((Version::ZERO, &[][..]), |entry| {
+        self.with_entry(key, |stored_entry| {
+            let (version, value) = stored_entry.map_or((Version::ZERO, &[][..]), |entry| {
                 (entry.version, entry.value())
             });
             Outcome::Value {
@@ -237,8 +237,8 @@ impl KeyValue {
                 expected,
                 value,
             }) => {
-                let current_version = self.with_entry(&key, |stored| {
-                    stored.map_or(Version::ZERO, |entry| entry.version)
+                let current_version = self.with_entry(&key, |stored_entry| {
+                    stored_entry.map_or(Version::ZERO, |entry| entry.version)
                 });
                 Some(if current_version == expected {
                     self.write(index, &key, &value)
@@ -403,23 +403,23 @@ mod tests {
     #[test]
     fn a_small_store_has_one_partition_and_keeps_its_keys_when_split() {
         let mut machine = KeyValue::default();
-        for keys in 1..=SINGLE_PARTITION_KEYS_MAX as u64 + 2 {
-            put(&mut machine, 2 * keys, keys, &[7; LARGE_BYTES]);
-            put(&mut machine, 2 * keys + 1, 1, b"known");
-            let partitions = if keys <= SINGLE_PARTITION_KEYS_MAX as u64 {
+        for key_count in 1..=SINGLE_PARTITION_KEYS_MAX as u64 + 2 {
+            put(&mut machine, 2 * key_count, key_count, &[7; LARGE_BYTES]);
+            put(&mut machine, 2 * key_count + 1, 1, b"known");
+            let expected_partitions = if key_count <= SINGLE_PARTITION_KEYS_MAX as u64 {
                 1
             } else {
                 PARTITIONS
             };
-            assert_eq!(machine.partitions.borrow().len(), partitions);
-            if keys + 2 > SINGLE_PARTITION_KEYS_MAX as u64 {
+            assert_eq!(machine.partitions.borrow().len(), expected_partitions);
+            if key_count + 2 > SINGLE_PARTITION_KEYS_MAX as u64 {
                 assert!(machine.snapshot().all(|chunk| chunk.len() < 100 << 10));
                 let mut restored = KeyValue::default();
                 restored.restore(machine.snapshot()).expect("it is whole");
-                assert!(restored == machine, "{keys} keys");
+                assert!(restored == machine, "{key_count} keys");
                 let has_key =
                     |key: u64| restored.with_entry(&key.to_le_bytes(), |entry| entry.is_some());
-                assert!((1..=keys).all(has_key), "{keys} keys");
+                assert!((1..=key_count).all(has_key), "{key_count} keys");
             }
         }
     }
@@ -468,14 +468,17 @@ mod tests {
     /// Keys that are numbers, or names that end in numbers, are spread evenly enough.
     #[test]
     fn partitions_are_of_similar_size() {
-        for name in ["", "key-", "user/profile/"] {
+        for key_prefix in ["", "key-", "user/profile/"] {
             let mut sizes = vec![0; PARTITIONS];
             for number in 0..100_000_u32 {
-                let text = alloc::format!("{name}{number}");
+                let text = alloc::format!("{key_prefix}{number}");
                 sizes[partition_index(hash(text.as_bytes()), PARTITIONS)] += 1;
             }
-            let largest = sizes.iter().max().copied().unwrap_or(0);
-            assert!(largest < 3 * 100_000 / PARTITIONS, "{name}: {largest}");
+            let largest_size = sizes.iter().max().copied().unwrap_or(0);
+            assert!(
+                largest_size < 3 * 100_000 / PARTITIONS,
+                "{key_prefix}: {largest_size}"
+            );
         }
     }
 }

@@ -50,7 +50,11 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 /// The history of a correct register on which each step takes effect at a distinct time. With
 /// `uses_log_positions`, positions count operations instead of versions.
-fn build_history(steps: &[Step], conditional: bool, uses_log_positions: bool) -> Vec<Entry> {
+fn build_history(
+    steps: &[Step],
+    has_conditional_writes: bool,
+    uses_log_positions: bool,
+) -> Vec<Entry> {
     let (mut version, mut value) = (0, String::new());
     let mut history = Vec::new();
     for (i, step) in steps.iter().enumerate() {
@@ -63,10 +67,10 @@ fn build_history(steps: &[Step], conditional: bool, uses_log_positions: bool) ->
         let takes_effect = step.outcome_draw != 1;
         let mut entry = match step.kind {
             0 | 4 | 5 => get(span, version, &value),
-            1 if conditional && step.corruption_amount != 0 => {
+            1 if has_conditional_writes && step.corruption_amount != 0 => {
                 cas(span, version, &new_value, written(version + 1))
             }
-            2 if conditional => {
+            2 if has_conditional_writes => {
                 let expected = version + step.corruption_amount;
                 if step.corruption_amount == 0 {
                     cas(span, expected, &new_value, written(version + 1))
@@ -153,9 +157,9 @@ proptest! {
 
     #[test]
     fn histories_of_a_correct_register_are_accepted(
-        steps in steps(), conditional: bool, log: bool,
+        steps in steps(), has_conditional_writes: bool, uses_log_positions: bool,
     ) {
-        let history = build_history(&steps, conditional, log);
+        let history = build_history(&steps, has_conditional_writes, uses_log_positions);
         prop_assert!(check(&history).is_ok(), "{:?}", check(&history));
     }
 
@@ -163,16 +167,16 @@ proptest! {
     fn zones_and_search_agree(steps in steps()) {
         let mut history = build_history(&steps, false, false);
         corrupt(&mut history, &steps);
-        let Some((fast, slow)) = verdicts(&history, Method::Zones) else { return Ok(()) };
-        prop_assert_eq!(fast.is_ok(), slow, "{:?}\n{:#?}", fast, history);
+        let Some((fast_verdict, is_accepted_by_search)) = verdicts(&history, Method::Zones) else { return Ok(()) };
+        prop_assert_eq!(fast_verdict.is_ok(), is_accepted_by_search, "{:?}\n{:#?}", fast_verdict, history);
     }
 
     #[test]
-    fn witness_and_search_agree(steps in steps(), conditional: bool, log: bool) {
-        let mut history = build_history(&steps, conditional, log);
+    fn witness_and_search_agree(steps in steps(), has_conditional_writes: bool, uses_log_positions: bool) {
+        let mut history = build_history(&steps, has_conditional_writes, uses_log_positions);
         corrupt(&mut history, &steps);
-        let Some((fast, slow)) = verdicts(&history, Method::Witness) else { return Ok(()) };
-        prop_assert_eq!(fast.is_ok(), slow, "{:?}\n{:#?}", fast, history);
+        let Some((fast_verdict, is_accepted_by_search)) = verdicts(&history, Method::Witness) else { return Ok(()) };
+        prop_assert_eq!(fast_verdict.is_ok(), is_accepted_by_search, "{:?}\n{:#?}", fast_verdict, history);
     }
 }
 
@@ -202,19 +206,24 @@ fn mutated_histories_include_valid_and_invalid_ones() {
     );
 }
 
-/// A correct history of `count` operations by `clients` clients on `keys` keys.
-fn large_history(count: usize, clients: usize, keys: u64, conditional: bool) -> Vec<Entry> {
+/// A correct history of `count` operations by `client_count` clients on `key_count` keys.
+fn large_history(
+    count: usize,
+    client_count: usize,
+    key_count: u64,
+    has_conditional_writes: bool,
+) -> Vec<Entry> {
     use rand::{RngExt, SeedableRng};
     let mut rng = rand_pcg::Pcg64Mcg::seed_from_u64(1);
-    let mut versions = vec![(0u64, Bytes::new()); keys as usize];
+    let mut versions = vec![(0u64, Bytes::new()); key_count as usize];
     let step_nanos = 1_000;
     (0..count)
         .map(|i| {
-            let effective_at = (i + clients) as u64 * step_nanos;
-            let max_offset = clients as u64 * step_nanos / 2;
-            let key = rng.random_range(0..keys);
+            let effective_at = (i + client_count) as u64 * step_nanos;
+            let max_offset = client_count as u64 * step_nanos / 2;
+            let key = rng.random_range(0..key_count);
             let (version, value) = &mut versions[key as usize];
-            let (position, name) = (i as u64 + 1, Bytes::from(key.to_string()));
+            let (position, key_bytes) = (i as u64 + 1, Bytes::from(key.to_string()));
             let (operation, outcome) = if rng.random_bool(0.5) {
                 let (version, value) = (Version(*version), value.clone());
                 let outcome = kv::Outcome::Value {
@@ -222,14 +231,14 @@ fn large_history(count: usize, clients: usize, keys: u64, conditional: bool) -> 
                     version,
                     value,
                 };
-                (kv::Operation::Get { key: name }, outcome)
+                (kv::Operation::Get { key: key_bytes }, outcome)
             } else {
                 let expected = Version(*version);
                 *version += 1;
                 *value = Bytes::from(i.to_string());
-                let (key, value) = (name, value.clone());
+                let (key, value) = (key_bytes, value.clone());
                 let version = Version(*version);
-                let operation = if conditional {
+                let operation = if has_conditional_writes {
                     kv::Operation::CompareAndSet {
                         key,
                         expected,
@@ -241,7 +250,7 @@ fn large_history(count: usize, clients: usize, keys: u64, conditional: bool) -> 
                 (operation, kv::Outcome::Written { position, version })
             };
             Entry {
-                client: (i % clients) as u32,
+                client: (i % client_count) as u32,
                 invoked: Time::from_nanos(effective_at - rng.random_range(0..max_offset)),
                 returned: Some(Time::from_nanos(
                     effective_at + rng.random_range(0..max_offset),
@@ -270,12 +279,15 @@ fn many_operations_of_512_clients_are_checked_by_witness() {
     check_large_history(true);
 }
 
-fn check_large_history(conditional: bool) {
+fn check_large_history(has_conditional_writes: bool) {
     for keys in [1, 1_000] {
-        let mut history = large_history(OPERATION_COUNT, 512, keys, conditional);
+        let mut history = large_history(OPERATION_COUNT, 512, keys, has_conditional_writes);
         let report = assert_linearizable(&history);
         assert_eq!(report.operations, OPERATION_COUNT);
-        assert_eq!(report.witness as u64, if conditional { keys } else { 0 });
+        assert_eq!(
+            report.witness as u64,
+            if has_conditional_writes { keys } else { 0 }
+        );
         // Make a single read stale.
         let last_read_index = history
             .iter()

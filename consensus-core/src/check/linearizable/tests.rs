@@ -12,23 +12,23 @@ pub(super) fn at_ms(milliseconds: u64) -> Time {
     Time::from_nanos(milliseconds * 1_000_000)
 }
 
-fn entry(span: (u64, u64), operation: kv::Operation, outcome: kv::Outcome) -> Entry {
+fn entry(span_ms: (u64, u64), operation: kv::Operation, outcome: kv::Outcome) -> Entry {
     Entry {
-        client: span.0 as u32,
-        invoked: at_ms(span.0),
-        returned: Some(at_ms(span.1)),
+        client: span_ms.0 as u32,
+        invoked: at_ms(span_ms.0),
+        returned: Some(at_ms(span_ms.1)),
         operation,
         outcome: Some(outcome),
     }
 }
 
-pub(super) fn get(span: (u64, u64), version: u64, value: &str) -> Entry {
+pub(super) fn get(span_ms: (u64, u64), version: u64, value: &str) -> Entry {
     let outcome = kv::Outcome::Value {
         position: version,
         version: Version(version),
         value: Bytes::copy_from_slice(value.as_bytes()),
     };
-    entry(span, kv::Operation::Get { key: KEY }, outcome)
+    entry(span_ms, kv::Operation::Get { key: KEY }, outcome)
 }
 
 pub(super) fn written(version: u64) -> kv::Outcome {
@@ -60,18 +60,18 @@ fn cas_operation(expected: u64, value: &str) -> kv::Operation {
     }
 }
 
-pub(super) fn put(span: (u64, u64), version: u64, value: &str) -> Entry {
-    entry(span, put_operation(value), written(version))
+pub(super) fn put(span_ms: (u64, u64), version: u64, value: &str) -> Entry {
+    entry(span_ms, put_operation(value), written(version))
 }
 
-pub(super) fn cas(span: (u64, u64), expected: u64, value: &str, outcome: kv::Outcome) -> Entry {
-    entry(span, cas_operation(expected, value), outcome)
+pub(super) fn cas(span_ms: (u64, u64), expected: u64, value: &str, outcome: kv::Outcome) -> Entry {
+    entry(span_ms, cas_operation(expected, value), outcome)
 }
 
-fn unknown_entry(invoked: u64, operation: kv::Operation) -> Entry {
+fn unknown_entry(invoked_ms: u64, operation: kv::Operation) -> Entry {
     Entry {
-        client: invoked as u32,
-        invoked: at_ms(invoked),
+        client: invoked_ms as u32,
+        invoked: at_ms(invoked_ms),
         returned: None,
         operation,
         outcome: None,
@@ -111,9 +111,9 @@ fn assert_rejected(history: &[Entry], expected_text: &str) {
 
 #[test]
 fn concurrent_operations_may_take_effect_in_either_order() {
-    for (a, b, last) in [(1, 2, "b"), (2, 1, "a")] {
-        let writes = [put((0, 10), a, "a"), put((0, 10), b, "b")];
-        assert_linearizable(&[&writes[..], &[get((20, 30), 2, last)]].concat());
+    for (version_a, version_b, last_value) in [(1, 2, "b"), (2, 1, "a")] {
+        let writes = [put((0, 10), version_a, "a"), put((0, 10), version_b, "b")];
+        assert_linearizable(&[&writes[..], &[get((20, 30), 2, last_value)]].concat());
     }
 }
 
@@ -327,23 +327,27 @@ fn version_that_was_never_written_is_a_violation() {
 #[test]
 fn unknown_conditional_write_explains_its_observed_effect() {
     let unknown_write = unknown_entry(2, cas_operation(1, "b"));
-    let first = cas((0, 1), 0, "a", written(1));
+    let first_write = cas((0, 1), 0, "a", written(1));
     // A later response reveals the unknown write by its value, by its version alone, or not at all.
-    assert_linearizable(&[first.clone(), unknown_write.clone(), get((4, 5), 2, "b")]);
     assert_linearizable(&[
-        first.clone(),
+        first_write.clone(),
+        unknown_write.clone(),
+        get((4, 5), 2, "b"),
+    ]);
+    assert_linearizable(&[
+        first_write.clone(),
         unknown_write.clone(),
         cas((4, 5), 2, "c", written(3)),
     ]);
     assert_linearizable(&[
-        first.clone(),
+        first_write.clone(),
         unknown_write.clone(),
         cas((4, 5), 1, "c", written(2)),
     ]);
     // The unknown write expected version 1, so it cannot have followed version 2.
     assert_rejected(
         &[
-            first,
+            first_write,
             cas((1, 2), 1, "c", written(2)),
             unknown_write,
             get((4, 5), 3, "b"),
@@ -383,18 +387,18 @@ fn response_of_the_wrong_kind_is_a_violation() {
 
 #[test]
 fn keys_are_checked_separately_and_leadership_guarantees_nothing() {
-    let mut other = put((0, 1), 1, "a");
-    other.operation = kv::Operation::Put {
+    let mut other_key_write = put((0, 1), 1, "a");
+    other_key_write.operation = kv::Operation::Put {
         key: Bytes::from_static(b"other"),
         value: Bytes::from_static(b"a"),
     };
-    let leader = entry(
+    let leader_query = entry(
         (0, 1),
         kv::Operation::WhoLeads {},
         kv::Outcome::Leader {
             node: crate::NodeId(1),
         },
     );
-    let report = assert_linearizable(&[other, get((2, 3), 0, ""), leader]);
+    let report = assert_linearizable(&[other_key_write, get((2, 3), 0, ""), leader_query]);
     assert_eq!((report.operations, report.keys, report.zones), (2, 2, 2));
 }

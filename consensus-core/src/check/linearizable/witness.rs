@@ -94,7 +94,7 @@ fn identify_writers<'a, 'b>(
         }
     }
     let mut implied_versions = Vec::new();
-    for (number, version) in versions.iter_mut().skip(1) {
+    for (version_number, version) in versions.iter_mut().skip(1) {
         if version.write.is_some() {
             continue;
         }
@@ -103,7 +103,7 @@ fn identify_writers<'a, 'b>(
         };
         let Some(op) = by_value.remove(value) else {
             let read = version.reads[0];
-            return Err(format!("{read}, which nobody wrote as v{number}"));
+            return Err(format!("{read}, which nobody wrote as v{version_number}"));
         };
         version.write = Some(op);
         if let Effect::Write {
@@ -138,9 +138,9 @@ fn choose_writers<'a, 'b>(
         match expected {
             None => blind_writes.push(*op),
             Some(expected) => {
-                let first = conditional_writes.entry(expected).or_insert(op);
-                if op.invoked < first.invoked {
-                    *first = op;
+                let earliest_write = conditional_writes.entry(expected).or_insert(op);
+                if op.invoked < earliest_write.invoked {
+                    *earliest_write = op;
                 }
             }
         }
@@ -149,18 +149,20 @@ fn choose_writers<'a, 'b>(
     let mut blind_writes = blind_writes.into_iter().peekable();
     let deadlines = deadlines(versions);
     let mut previous_version = 0;
-    for ((number, version), deadline) in versions.iter_mut().zip(deadlines) {
-        if *number > 0 && version.write.is_none() {
+    for ((version_number, version), deadline) in versions.iter_mut().zip(deadlines) {
+        if *version_number > 0 && version.write.is_none() {
             version.write = conditional_writes
                 .get(&previous_version)
                 .filter(|op| op.invoked <= deadline)
                 .copied()
                 .or_else(|| blind_writes.next_if(|op| op.invoked <= deadline));
             if version.write.is_none() {
-                return Err(format!("version {number} is seen, and nobody wrote it"));
+                return Err(format!(
+                    "version {version_number} is seen, and nobody wrote it"
+                ));
             }
         }
-        previous_version = *number;
+        previous_version = *version_number;
     }
     Ok(())
 }
@@ -184,7 +186,7 @@ fn deadlines(versions: &Versions<'_, '_>) -> Vec<Time> {
 fn replay(versions: &Versions<'_, '_>) -> Result<(), String> {
     let mut order = ReplayOrder::default();
     let mut previous_version = 0;
-    for (number, version) in versions {
+    for (version_number, version) in versions {
         let mut value: Option<&Bytes> = None;
         if let Some(op) = version.write {
             order.write(op)?;
@@ -196,7 +198,7 @@ fn replay(versions: &Versions<'_, '_>) -> Result<(), String> {
             {
                 if expected.is_some_and(|expected| expected != previous_version) {
                     return Err(format!(
-                        "{op} as v{number}, but then the newest is v{previous_version}"
+                        "{op} as v{version_number}, but then the newest is v{previous_version}"
                     ));
                 }
                 value = Some(written_value);
@@ -212,10 +214,10 @@ fn replay(versions: &Versions<'_, '_>) -> Result<(), String> {
             } = read.effect
                 && value.map_or(!read_value.is_empty(), |value| value != read_value)
             {
-                return Err(format!("{read}, but v{number} is another value"));
+                return Err(format!("{read}, but v{version_number} is another value"));
             }
         }
-        previous_version = *number;
+        previous_version = *version_number;
     }
     Ok(())
 }
@@ -239,11 +241,13 @@ struct ReplayOrder<'a, 'b> {
 impl<'a, 'b> ReplayOrder<'a, 'b> {
     fn write(&mut self, op: &'a Op<'b>) -> Result<(), String> {
         // Every write has its own position, even if that position is unknown.
-        let next = self.min_position + 1;
+        let next_position = self.min_position + 1;
         self.min_position = match position(op) {
-            None => next,
-            Some(reported_position) if reported_position >= next => reported_position,
-            Some(reported_position) => return Err(describe_misplaced(op, reported_position, next)),
+            None => next_position,
+            Some(reported_position) if reported_position >= next_position => reported_position,
+            Some(reported_position) => {
+                return Err(describe_misplaced(op, reported_position, next_position));
+            }
         };
         self.append_in_real_time_order(op)
     }

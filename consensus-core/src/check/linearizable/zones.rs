@@ -55,20 +55,20 @@ pub(super) fn check(ops: &[Op<'_>]) -> Result<(), String> {
     zones.retain(|zone| {
         zone.was_read || zone.write.is_some_and(|write| write.returned < NO_DEADLINE)
     });
-    let (mut forward, backward): (Vec<_>, Vec<_>) =
+    let (mut forward_zones, backward_zones): (Vec<_>, Vec<_>) =
         zones.into_iter().partition(Cluster::is_forward);
-    forward.sort_by_key(Cluster::first_return);
-    for pair in forward.windows(2) {
+    forward_zones.sort_by_key(Cluster::first_return);
+    for pair in forward_zones.windows(2) {
         if pair[1].first_return() < Some(pair[0].last_invocation()) {
             return Err(describe_conflict(&pair[0], &pair[1]));
         }
     }
-    for inner in &backward {
-        let next =
-            forward.partition_point(|zone| zone.first_return() < Some(inner.last_invocation()));
+    for inner in &backward_zones {
+        let next_index = forward_zones
+            .partition_point(|zone| zone.first_return() < Some(inner.last_invocation()));
         // The forward zones are known to be disjoint here, so only the last one that starts before
         // this zone can contain it.
-        if let Some(outer) = next.checked_sub(1).map(|last| &forward[last])
+        if let Some(outer) = next_index.checked_sub(1).map(|last| &forward_zones[last])
             && inner.first_return() < Some(outer.last_invocation())
         {
             return Err(describe_conflict(outer, inner));

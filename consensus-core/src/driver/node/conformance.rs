@@ -92,14 +92,16 @@ pub fn check_store<S: Store>(
     check_blocks(&other_store.load()?, 1..=1)
 }
 
-fn test_block(number: u64) -> Bytes {
-    let length = match number {
+fn test_block(block_number: u64) -> Bytes {
+    let length = match block_number {
         2 => return Bytes::from_static(&[0; 4096]),
         3 => 1,
         299 => 5 << 20,
-        _ => 17 * number as usize,
+        _ => 17 * block_number as usize,
     };
-    let pattern: Bytes = (0..257).map(|offset| (number + offset) as u8).collect();
+    let pattern: Bytes = (0..257)
+        .map(|offset| (block_number + offset) as u8)
+        .collect();
     Bytes::from(pattern.repeat(length / pattern.len() + 1)).slice(..length)
 }
 
@@ -110,15 +112,17 @@ fn check_blocks(
     if !blocks.is_sorted_by(|a, b| a.0 < b.0) {
         return Err(StoreViolation::Order);
     }
-    for (number, bytes) in blocks {
-        if !(1..=*live_range.end()).contains(number) || *bytes != test_block(*number) {
-            return Err(StoreViolation::Altered(*number));
+    for (block_number, bytes) in blocks {
+        if !(1..=*live_range.end()).contains(block_number) || *bytes != test_block(*block_number) {
+            return Err(StoreViolation::Altered(*block_number));
         }
     }
-    let missing_block = live_range.find(|number| {
+    let missing_block = live_range.find(|block_number| {
         blocks
-            .binary_search_by_key(number, |block| block.0)
+            .binary_search_by_key(block_number, |block| block.0)
             .is_err()
     });
-    missing_block.map_or(Ok(()), |number| Err(StoreViolation::Lost(number)))
+    missing_block.map_or(Ok(()), |block_number| {
+        Err(StoreViolation::Lost(block_number))
+    })
 }

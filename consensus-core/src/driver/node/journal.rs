@@ -123,29 +123,34 @@ impl Contents {
 }
 
 fn parse_block(block: Bytes) -> Result<(Lsn, Vec<(u8, Bytes)>), DecodeError> {
-    let what = "block";
+    let error_context = "block";
     let mut input = Decoder::new(block);
     let (previous_lsn, mut items) = (Lsn::take(&mut input)?, Vec::new());
     if previous_lsn.0 > u64::MAX / 2 {
-        return Err(DecodeError::OutOfRange { what });
+        return Err(DecodeError::OutOfRange {
+            what: error_context,
+        });
     }
     while input.remaining() > 0 {
-        let kind = input.byte(what)?;
+        let kind = input.byte(error_context)?;
         if ![RECORD_KIND, METADATA_KIND, SNAPSHOT_KIND].contains(&kind) {
-            return Err(DecodeError::UnknownKind { kind, what });
+            return Err(DecodeError::UnknownKind {
+                kind,
+                what: error_context,
+            });
         }
-        let length = input.slice(4, what)?.get_u32_le();
-        items.push((kind, input.slice(length as usize, what)?));
+        let length = input.slice(4, error_context)?.get_u32_le();
+        items.push((kind, input.slice(length as usize, error_context)?));
     }
     Ok((previous_lsn, items))
 }
 
 fn newest_metadata(blocks: &[(u64, Bytes)]) -> Result<Metadata, NodeError> {
-    for (number, block) in blocks.iter().rev() {
+    for (block_number, block) in blocks.iter().rev() {
         let (_, items) = parse_block(block.clone())?;
         if let Some((_, payload)) = items.into_iter().rfind(|(kind, _)| *kind == METADATA_KIND) {
             let metadata = Metadata::take(&mut Decoder::new(payload))?;
-            if metadata.first_block > *number {
+            if metadata.first_block > *block_number {
                 return Err(NodeError::Damaged("the blocks were renumbered"));
             }
             return Ok(metadata);
@@ -208,24 +213,26 @@ impl<S: Store> Journal<S> {
                 "its blocks were written under another store ID",
             ));
         }
-        blocks.retain(|(number, _)| *number >= metadata.first_block);
+        blocks.retain(|(block_number, _)| *block_number >= metadata.first_block);
         let mut journal = Self::new(store, metadata, compact_bytes);
         let mut contents = Contents::default();
-        for (number, block) in blocks {
-            journal.replay(number, block, &mut contents)?;
+        for (block_number, block) in blocks {
+            journal.replay(block_number, block, &mut contents)?;
         }
         Ok((journal, contents))
     }
 
     fn replay(
         &mut self,
-        number: u64,
+        block_number: u64,
         block: Bytes,
         contents: &mut Contents,
     ) -> Result<(), NodeError> {
-        let size = block.len();
+        let block_bytes = block.len();
         let (previous_lsn, items) = parse_block(block)?;
-        if number != self.next_block || (!self.blocks.is_empty() && previous_lsn != self.last_lsn) {
+        if block_number != self.next_block
+            || (!self.blocks.is_empty() && previous_lsn != self.last_lsn)
+        {
             return Err(NodeError::Damaged("a block is missing or out of order"));
         }
         self.last_lsn = previous_lsn;
@@ -238,17 +245,17 @@ impl<S: Store> Journal<S> {
             } else if kind == SNAPSHOT_KIND {
                 let mut input = Decoder::new(payload);
                 contents.snapshot = Some((SnapshotId::take(&mut input)?, input.rest()));
-                self.snapshot_block = Some(number);
+                self.snapshot_block = Some(block_number);
             }
         }
-        self.track_block(size);
+        self.track_block(block_bytes);
         Ok(())
     }
 
     #[inline]
-    fn track_block(&mut self, size: usize) {
-        self.blocks.push_back((self.last_lsn, size as u64));
-        self.stored_bytes += size as u64;
+    fn track_block(&mut self, block_bytes: usize) {
+        self.blocks.push_back((self.last_lsn, block_bytes as u64));
+        self.stored_bytes += block_bytes as u64;
         self.next_block += 1;
     }
 
@@ -313,8 +320,8 @@ impl<S: Store> Journal<S> {
     pub(super) fn begin_compaction(&mut self) -> Option<Lsn> {
         self.compact_at_bytes = self.stored_bytes.saturating_mul(2).max(self.compact_bytes);
         let mut newer_bytes = 0;
-        let (last_lsn, _) = self.blocks.iter().rev().find(|(_, size)| {
-            newer_bytes += size;
+        let (last_lsn, _) = self.blocks.iter().rev().find(|(_, block_bytes)| {
+            newer_bytes += block_bytes;
             newer_bytes > self.compact_bytes / 4
         })?;
         Some(last_lsn.next())
@@ -325,10 +332,11 @@ impl<S: Store> Journal<S> {
     pub(super) fn release(&mut self, before: Lsn) -> Result<(), NodeError> {
         self.metadata.first_record = before.max(self.metadata.first_record);
         while Some(self.metadata.first_block) != self.snapshot_block
-            && let Some((_, size)) = self.blocks.pop_front_if(|(last_lsn, _)| *last_lsn < before)
+            && let Some((_, block_bytes)) =
+                self.blocks.pop_front_if(|(last_lsn, _)| *last_lsn < before)
         {
             self.metadata.first_block += 1;
-            self.stored_bytes -= size;
+            self.stored_bytes -= block_bytes;
         }
         // The old metadata may be in a deleted block.
         self.write_metadata()?;

@@ -329,12 +329,12 @@ impl LogState {
                 (next_index, token) = (next_index.next(), None);
             }
         }
-        let rest = if next_index == run.first() {
+        let remaining_run = if next_index == run.first() {
             Some(run)
         } else {
             run.cut(next_index..last_index.next())
         };
-        if has_commands && let Some(commands) = rest {
+        if has_commands && let Some(commands) = remaining_run {
             events.push_back(LogEvent::Committed { commands, token });
         }
         self.release_reads(events);
@@ -406,8 +406,8 @@ impl LogState {
     /// Returns false if the snapshot may still be in flight to `peer`, at 1 MB per second. The
     /// protocols repeat `SendSnapshot` until it arrives, and copies would clog a slow link.
     pub(super) fn begin_transfer(&mut self, peer: NodeId, manifest: &Manifest, now: Time) -> bool {
-        let previous = self.transfers.get(&peer);
-        if previous
+        let previous_transfer = self.transfers.get(&peer);
+        if previous_transfer
             .is_some_and(|(id, in_flight_until)| *id == manifest.id && now < *in_flight_until)
         {
             return false;

@@ -53,9 +53,9 @@ pub struct NodeOptions<O> {
 }
 
 impl<O> From<O> for NodeOptions<O> {
-    fn from(protocol: O) -> Self {
+    fn from(protocol_options: O) -> Self {
         Self {
-            protocol,
+            protocol: protocol_options,
             compact_bytes: 4 << 20,
             seed: 0,
         }
@@ -253,10 +253,10 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             return Some(self.now.since(Time::ZERO));
         }
         let reclaim_deadline = self.reclaim_target.map(|_| self.now + RECLAIM_INTERVAL);
-        let earlier = |a: Option<Time>, b: Option<Time>| a.min(b).or(a).or(b);
-        let deadline = earlier(
+        let earlier_of = |a: Option<Time>, b: Option<Time>| a.min(b).or(a).or(b);
+        let deadline = earlier_of(
             self.timers.next(),
-            earlier(self.write_deadline, reclaim_deadline),
+            earlier_of(self.write_deadline, reclaim_deadline),
         )?;
         Some(deadline.since(Time::ZERO))
     }

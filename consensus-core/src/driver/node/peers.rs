@@ -16,7 +16,7 @@ use crate::{
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use bytes::Bytes;
 
-const VERSION: u8 = 1;
+const HEADER_VERSION: u8 = 1;
 
 /// The body is a message of the protocol.
 pub(super) const KIND_PROTOCOL: u8 = 1;
@@ -119,7 +119,7 @@ impl Peers {
     fn encode_header(&mut self, to: NodeId) {
         let position = self.find_or_insert_peer(to);
         let (peer, out) = (&mut self.peers[position], &mut self.buffer);
-        out.push(VERSION);
+        out.push(HEADER_VERSION);
         (self.node, self.disk.id()).put(out);
         match self.standing {
             Standing::Initial => out.push(0),
@@ -153,17 +153,29 @@ impl Peers {
         protocol: &impl Algorithm,
         metadata: &Metadata,
     ) -> Result<(usize, Claim), DropReason> {
-        let (input, what) = (&mut Decoder::new(message.clone()), "header");
-        match input.byte(what)? {
-            VERSION => {}
-            kind => return Err(DecodeError::UnknownKind { kind, what }.into()),
+        let (input, error_context) = (&mut Decoder::new(message.clone()), "header");
+        match input.byte(error_context)? {
+            HEADER_VERSION => {}
+            kind => {
+                return Err(DecodeError::UnknownKind {
+                    kind,
+                    what: error_context,
+                }
+                .into());
+            }
         }
         let (sender, disk): (NodeId, DiskId) = Field::take(input)?;
-        let standing = match input.byte(what)? {
+        let standing = match input.byte(error_context)? {
             0 => Standing::Initial,
             1 => Standing::Joining,
             2 => Standing::Added(Index::take(input)?),
-            kind => return Err(DecodeError::UnknownKind { kind, what }.into()),
+            kind => {
+                return Err(DecodeError::UnknownKind {
+                    kind,
+                    what: error_context,
+                }
+                .into());
+            }
         };
         let settings: Vec<(String, String)> = Field::take(input)?;
         let (receiver, receiver_disk): (NodeId, Option<DiskId>) = Field::take(input)?;

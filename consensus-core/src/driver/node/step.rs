@@ -59,8 +59,8 @@ fn draw_delay(rng_state: &mut u64, range: RangeInclusive<Duration>) -> Duration 
     *rng_state = rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let bits = (*rng_state ^ (*rng_state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    let span = (longest - shortest).as_nanos().min(u64::MAX.into());
-    shortest + Duration::from_nanos(((span * u128::from(bits)) >> 64) as u64)
+    let span_nanos = (longest - shortest).as_nanos().min(u64::MAX.into());
+    shortest + Duration::from_nanos(((span_nanos * u128::from(bits)) >> 64) as u64)
 }
 
 impl<P: NodeProtocol, S: Store> Node<P, S> {
@@ -185,13 +185,16 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
 
     #[cold]
     fn receive_snapshot(&mut self, from: NodeId, body: Bytes) -> Result<(), DecodeError> {
-        let (mut input, what) = (Decoder::new(body), "message");
-        let kind = input.byte(what)?;
+        let (mut input, error_context) = (Decoder::new(body), "message");
+        let kind = input.byte(error_context)?;
         if kind != KIND_SNAPSHOT || P::CONTRACT != Contract::ReplicatedLog {
-            return Err(DecodeError::UnknownKind { kind, what });
+            return Err(DecodeError::UnknownKind {
+                kind,
+                what: error_context,
+            });
         }
         let (manifest, state): (Box<Manifest>, Bytes) = Field::take(&mut input)?;
-        input.finish(what)?;
+        input.finish(error_context)?;
         // A node's snapshot IDs end in the index, so a newer snapshot never has the current ID.
         if manifest.id.0 as u64 != manifest.index.0 {
             return Err(DecodeError::OutOfRange {

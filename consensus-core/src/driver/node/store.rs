@@ -28,7 +28,7 @@ pub trait Store {
     ///
     /// # Errors
     /// The node stops. After an error or a crash, the block must be either complete or absent.
-    fn append(&mut self, number: u64, block: &[u8]) -> Result<(), StoreError>;
+    fn append(&mut self, block_number: u64, block: &[u8]) -> Result<(), StoreError>;
 
     /// Deletes the blocks whose numbers are below `before`, which never includes the newest. This
     /// need be neither atomic nor durable.
@@ -74,15 +74,17 @@ impl Store for MemoryStore {
         Ok(self.blocks.iter().cloned().collect())
     }
 
-    fn append(&mut self, number: u64, block: &[u8]) -> Result<(), StoreError> {
+    fn append(&mut self, block_number: u64, block: &[u8]) -> Result<(), StoreError> {
         self.blocks
-            .push_back((number, Bytes::copy_from_slice(block)));
+            .push_back((block_number, Bytes::copy_from_slice(block)));
         Ok(())
     }
 
     fn release(&mut self, before: u64) -> Result<(), StoreError> {
-        let count = self.blocks.partition_point(|(number, _)| *number < before);
-        self.blocks.drain(..count);
+        let released_count = self
+            .blocks
+            .partition_point(|(block_number, _)| *block_number < before);
+        self.blocks.drain(..released_count);
         Ok(())
     }
 }

@@ -105,22 +105,26 @@ impl Store for WalStore {
         Ok(blocks)
     }
 
-    fn append(&mut self, number: u64, block: &[u8]) -> Result<(), StoreError> {
+    fn append(&mut self, block_number: u64, block: &[u8]) -> Result<(), StoreError> {
         if self.has_failed {
             return Err("an earlier write failed".into());
         }
-        if Lsn(number) != self.durable_lsn.next() {
-            return Err(format!("block {number} cannot follow block {}", self.durable_lsn).into());
+        if Lsn(block_number) != self.durable_lsn.next() {
+            return Err(format!(
+                "block {block_number} cannot follow block {}",
+                self.durable_lsn
+            )
+            .into());
         }
         if block.len() > BLOCK_BYTES_MAX {
             return Err("one step wrote more than 500 MiB: pass in fewer inputs per step".into());
         }
-        let mut append = Append::in_buffer(GROUP, Lsn(number), self.wal.buffer());
+        let mut append = Append::in_buffer(GROUP, Lsn(block_number), self.wal.buffer());
         append.push(|out| out.extend_from_slice(block));
         append.forced = true;
         self.wal.append(append);
         self.has_failed = true;
-        while self.durable_lsn < Lsn(number) {
+        while self.durable_lsn < Lsn(block_number) {
             self.durable_lsn = self.completion_rx.recv()??;
         }
         self.has_failed = false;

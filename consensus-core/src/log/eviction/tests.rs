@@ -23,12 +23,12 @@ impl Log {
     /// Appends `run_count` runs of three entries each, without evicting.
     fn append(&mut self, term: u64, run_count: usize) {
         for _ in 0..run_count {
-            let place = self.tail.next_place(Epoch::of_term(term));
+            let next_position = self.tail.next_place(Epoch::of_term(term));
             let mut commands = Commands::default();
-            for index in place.first.0..place.first.0 + 3 {
-                commands.push(&payload(Index(index), place.epoch));
+            for index in next_position.first.0..next_position.first.0 + 3 {
+                commands.push(&payload(Index(index), next_position.epoch));
             }
-            let run = commands.place(place);
+            let run = commands.place(next_position);
             self.wal.push(run.clone());
             self.tail.append_written(run, Lsn(self.wal.len() as u64));
         }
@@ -48,26 +48,26 @@ impl Log {
 
     /// Delivers the whole log, checks every entry, and returns the largest portion in bytes.
     fn replay(&mut self) -> usize {
-        let (mut next, mut largest_portion_bytes) = (self.tail.base().next(), 0);
+        let (mut next_index, mut largest_portion_bytes) = (self.tail.base().next(), 0);
         loop {
             let mut runs = Vec::new();
             self.tail.eviction().begin_flush();
-            let last = self
+            let last_delivered = self
                 .tail
-                .deliver(next, self.tail.last(), |run| runs.push(run));
+                .deliver(next_index, self.tail.last(), |run| runs.push(run));
             self.evict();
             largest_portion_bytes =
                 largest_portion_bytes.max(runs.iter().map(Run::payload_bytes).sum());
             for run in runs {
-                assert_eq!(Some(run.previous()), self.tail.epoch(next.previous()));
+                assert_eq!(Some(run.previous()), self.tail.epoch(next_index.previous()));
                 for entry in run.iter() {
-                    let epoch = self.tail.epoch(next).expect("it is in the log");
-                    assert_eq!(entry, payload(next, epoch));
-                    next = next.next();
+                    let epoch = self.tail.epoch(next_index).expect("it is in the log");
+                    assert_eq!(entry, payload(next_index, epoch));
+                    next_index = next_index.next();
                 }
             }
-            assert_eq!(last.next(), next);
-            if last == self.tail.last() {
+            assert_eq!(last_delivered.next(), next_index);
+            if last_delivered == self.tail.last() {
                 return largest_portion_bytes;
             }
             self.serve_read_back().expect("the WAL has every entry");
@@ -78,8 +78,8 @@ impl Log {
 #[test]
 fn a_long_log_stays_within_its_limit_and_is_delivered_in_portions() {
     let mut log = Log::new(10_000);
-    for term in 1..=1_000 {
-        log.append(1 + term / 300, 1);
+    for run_number in 1..=1_000 {
+        log.append(1 + run_number / 300, 1);
         log.evict();
         assert!(log.tail.resident_bytes() <= 10_000);
     }
@@ -122,11 +122,11 @@ fn truncation_and_compaction_may_cut_a_placeholder_anywhere() {
 
 #[test]
 fn an_entry_of_another_epoch_is_not_taken_for_the_evicted_one() {
-    let (mut log, mut other) = (Log::new(0), Log::new(0));
+    let (mut log, mut other_log) = (Log::new(0), Log::new(0));
     log.append(2, 1);
     log.evict();
-    other.append(1, 1);
-    log.wal = other.wal;
+    other_log.append(1, 1);
+    log.wal = other_log.wal;
     assert_eq!(log.tail.read(Index(2), usize::MAX), None);
     assert_eq!(
         log.serve_read_back()

@@ -38,14 +38,15 @@ const HIGH_NOISE: Noise = Noise {
 
 /// A report in which the first `slowed_algorithms` algorithms have lost 10 % of their speed.
 fn random_report(noise: Noise, rounds: u32, slowed_algorithms: usize, rng: &mut Pcg64) -> Report {
-    let factor = |sigma: f64, rng: &mut Pcg64| LogNormal::new(0.0, sigma).unwrap().sample(rng);
+    let random_factor =
+        |sigma: f64, rng: &mut Pcg64| LogNormal::new(0.0, sigma).unwrap().sample(rng);
     let mut report: Report = serde_json::from_str(SAMPLE).unwrap();
     let template = std::mem::take(&mut report.runs).swap_remove(0);
-    let machine_speed = factor(noise.report, rng);
+    let machine_speed = random_factor(noise.report, rng);
     for repetition in 0..rounds {
-        let round_speed = machine_speed * factor(noise.round, rng);
+        let round_speed = machine_speed * random_factor(noise.round, rng);
         for (index, algorithm) in ALGORITHMS.into_iter().enumerate() {
-            let mut speed = round_speed * factor(noise.run, rng);
+            let mut speed = round_speed * random_factor(noise.run, rng);
             speed *= if index < slowed_algorithms { 0.9 } else { 1.0 };
             speed *= if rng.random_bool(noise.disturbance_probability) {
                 0.5
@@ -55,15 +56,15 @@ fn random_report(noise: Noise, rounds: u32, slowed_algorithms: usize, rng: &mut 
             let mut run = template.clone();
             (run.algorithm, run.repetition) = (algorithm.into(), repetition);
             run.throughput_ops *= speed;
-            run.latency_us.p50 = (1e3 / speed * factor(0.03, rng)) as u64;
-            run.latency_us.p99 = (5e3 / speed * factor(0.15, rng)) as u64;
-            run.latency_us.p999 = (15e3 / speed * factor(0.4, rng)) as u64;
-            run.per_operation.cpu_us *= factor(0.05, rng) / speed.sqrt();
-            run.per_operation.messages *= factor(0.05, rng);
-            run.per_operation.syncs *= factor(0.05, rng);
-            run.rss_bytes_max = (5e7 * factor(0.1, rng)) as u64;
-            run.idle_cores = Some(0.005 * factor(0.3, rng));
-            run.timeouts = (20.0 * factor(1.0, rng)) as u64;
+            run.latency_us.p50 = (1e3 / speed * random_factor(0.03, rng)) as u64;
+            run.latency_us.p99 = (5e3 / speed * random_factor(0.15, rng)) as u64;
+            run.latency_us.p999 = (15e3 / speed * random_factor(0.4, rng)) as u64;
+            run.per_operation.cpu_us *= random_factor(0.05, rng) / speed.sqrt();
+            run.per_operation.messages *= random_factor(0.05, rng);
+            run.per_operation.syncs *= random_factor(0.05, rng);
+            run.rss_bytes_max = (5e7 * random_factor(0.1, rng)) as u64;
+            run.idle_cores = Some(0.005 * random_factor(0.3, rng));
+            run.timeouts = (20.0 * random_factor(1.0, rng)) as u64;
             report.runs.push(run);
         }
     }
@@ -73,17 +74,17 @@ fn random_report(noise: Noise, rounds: u32, slowed_algorithms: usize, rng: &mut 
 /// How many of 200 comparisons fail.
 fn count_failed_comparisons(noise: Noise, rounds: u32, slowed_algorithms: usize) -> usize {
     let mut rng = Pcg64::new(1, 1);
-    let failed = (0..200).filter(|_| {
+    let failures = (0..200).filter(|_| {
         let [first, second] = [0, slowed_algorithms]
             .map(|slowed_algorithms| random_report(noise, rounds, slowed_algorithms, &mut rng));
         Diff::between(&first, &second).worse_by(0.05).count() > 0
     });
-    let failed = failed.count();
+    let failures = failures.count();
     println!(
-        "noise {}, {rounds} rounds, {slowed_algorithms} slowed: {failed} of 200 fail",
+        "noise {}, {rounds} rounds, {slowed_algorithms} slowed: {failures} of 200 fail",
         noise.run
     );
-    failed
+    failures
 }
 
 #[test]
@@ -96,8 +97,13 @@ fn at_most_five_percent_of_comparisons_without_a_change_fail() {
         (HIGH_NOISE, 5),
         (HIGH_NOISE, 10),
     ];
-    let failed = cases.map(|(noise, rounds)| count_failed_comparisons(noise, rounds, 0));
-    assert!(failed.iter().all(|failed| *failed <= 10), "{failed:?}");
+    let failure_counts = cases.map(|(noise, rounds)| count_failed_comparisons(noise, rounds, 0));
+    assert!(
+        failure_counts
+            .iter()
+            .all(|failure_counts| *failure_counts <= 10),
+        "{failure_counts:?}"
+    );
 }
 
 #[test]
@@ -107,9 +113,14 @@ fn steady_loss_of_ten_percent_is_found() {
         (TYPICAL_NOISE, 10, 5),
         (TYPICAL_NOISE, 25, 1),
     ];
-    let failed = cases.map(|(noise, rounds, slowed_algorithms)| {
+    let failure_counts = cases.map(|(noise, rounds, slowed_algorithms)| {
         count_failed_comparisons(noise, rounds, slowed_algorithms)
     });
-    assert!(failed.iter().all(|failed| *failed >= 180), "{failed:?}");
+    assert!(
+        failure_counts
+            .iter()
+            .all(|failure_counts| *failure_counts >= 180),
+        "{failure_counts:?}"
+    );
     assert!(count_failed_comparisons(TYPICAL_NOISE, 5, 5) >= 140);
 }
