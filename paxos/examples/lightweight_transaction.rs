@@ -27,14 +27,14 @@ struct Node {
     service: <Paxos as Algorithm>::Service,
     stepper: Stepper<Paxos>,
     /// Pending timers. Time advances only when nothing else can happen.
-    due: VecDeque<Timer>,
+    pending_timers: VecDeque<Timer>,
 }
 
 /// The messages and events that one node produces in one batch.
 #[derive(Default)]
-struct Out(Vec<(NodeId, Message)>, Vec<Event>);
+struct NodeOutput(Vec<(NodeId, Message)>, Vec<Event>);
 
-impl Outlet<Message, Event> for Out {
+impl Outlet<Message, Event> for NodeOutput {
     fn message(&mut self, to: NodeId, message: Message) {
         self.0.push((to, message));
     }
@@ -46,23 +46,33 @@ impl Outlet<Message, Event> for Out {
 
 impl Node {
     /// Processes one input and all local follow-up inputs. Returns the messages for other nodes.
-    fn take(&mut self, input: Input<Paxos>, outbox: &mut Outbox<Paxos>) -> Vec<(NodeId, Message)> {
+    fn handle_input(
+        &mut self,
+        input: Input<Paxos>,
+        outbox: &mut Outbox<Paxos>,
+    ) -> Vec<(NodeId, Message)> {
         let mut inputs = VecDeque::from([input]);
-        let mut out = Out::default();
+        let mut output = NodeOutput::default();
         while let Some(input) = inputs.pop_front() {
             // Here a disk would write and sync each record.
-            self.stepper
-                .settle(&mut self.protocol, Time::ZERO, [input], &mut out, |_, _| {});
-            for (timer, after) in self.stepper.take_timers() {
-                self.due.retain(|due| *due != timer);
-                self.due.extend(after.map(|_| timer));
+            self.stepper.settle(
+                &mut self.protocol,
+                Time::ZERO,
+                [input],
+                &mut output,
+                |_, _| {},
+            );
+            for (timer, delay) in self.stepper.take_timers() {
+                self.pending_timers
+                    .retain(|pending_timer| *pending_timer != timer);
+                self.pending_timers.extend(delay.map(|_| timer));
             }
-            for event in out.1.drain(..) {
+            for event in output.1.drain(..) {
                 self.service.event(Time::ZERO, event, outbox);
             }
             inputs.extend(outbox.requests.drain(..).map(Input::Request));
         }
-        out.0
+        output.0
     }
 }
 
@@ -70,7 +80,7 @@ impl Node {
 struct Cluster {
     nodes: Vec<Node>,
     network: VecDeque<(NodeId, NodeId, Message)>,
-    calls: u64,
+    call_count: u64,
 }
 
 impl Cluster {
@@ -84,63 +94,66 @@ impl Cluster {
                 protocol: Paxos::recover(config, Boot(1), [])?,
                 service: Paxos::service(&options, &members, id, Boot(1)),
                 stepper: Stepper::new(Lsn::ZERO),
-                due: VecDeque::new(),
+                pending_timers: VecDeque::new(),
             });
         }
         Ok(Self {
             nodes,
             network: VecDeque::new(),
-            calls: 0,
+            call_count: 0,
         })
     }
 
     /// Delivers `input` to a node, and queues the messages that it sends.
-    fn take(&mut self, node_id: NodeId, input: Input<Paxos>, outbox: &mut Outbox<Paxos>) {
-        let sent = self.nodes[usize::from(node_id.0) - 1].take(input, outbox);
-        let sent = sent.into_iter().map(|(to, message)| (node_id, to, message));
-        self.network.extend(sent);
+    fn handle_input(&mut self, node_id: NodeId, input: Input<Paxos>, outbox: &mut Outbox<Paxos>) {
+        let sent_messages = self.nodes[usize::from(node_id.0) - 1].handle_input(input, outbox);
+        let sent_messages = sent_messages
+            .into_iter()
+            .map(|(to, message)| (node_id, to, message));
+        self.network.extend(sent_messages);
     }
 
     /// Runs the operations concurrently, each at its node, and returns their outcomes in order.
-    fn all(&mut self, operations: &[(NodeId, Operation)]) -> Fallible<Vec<Outcome>> {
+    fn run_concurrently(&mut self, operations: &[(NodeId, Operation)]) -> Fallible<Vec<Outcome>> {
         let mut responses = Vec::new();
         for (node_id, operation) in operations {
-            self.calls += 1;
+            self.call_count += 1;
             let call = Call {
-                id: CallId(self.calls),
+                id: CallId(self.call_count),
                 client: ClientId(u128::from(node_id.0)),
-                sequence: Sequence(self.calls),
+                sequence: Sequence(self.call_count),
                 body: kv::encode(operation),
             };
             let mut outbox = Outbox::default();
             let service = &mut self.nodes[usize::from(node_id.0) - 1].service;
             service.call(Time::ZERO, call, &mut outbox);
             for request in std::mem::take(&mut outbox.requests) {
-                self.take(*node_id, Input::Request(request), &mut outbox);
+                self.handle_input(*node_id, Input::Request(request), &mut outbox);
             }
             responses.append(&mut outbox.answers);
         }
         while responses.len() < operations.len() {
-            let (node_id, input) = self.next().ok_or("nothing is left to happen")?;
+            let (node_id, input) = self.next_input().ok_or("nothing is left to happen")?;
             let mut outbox = Outbox::default();
-            self.take(node_id, input, &mut outbox);
+            self.handle_input(node_id, input, &mut outbox);
             responses.append(&mut outbox.answers);
         }
         responses.sort_by_key(|(id, _)| id.0);
-        let outcome = |(id, response): (CallId, Answer)| match response {
+        let decode_outcome = |(id, response): (CallId, Answer)| match response {
             Answer::Done(body) => Ok(Outcome::decode(body)?),
             other => Err(format!("call {} ended as {other:?}", id.0).into()),
         };
-        responses.into_iter().map(outcome).collect()
+        responses.into_iter().map(decode_outcome).collect()
     }
 
     /// The next input: a queued message or, if there is none, a timer.
-    fn next(&mut self) -> Option<(NodeId, Input<Paxos>)> {
+    fn next_input(&mut self) -> Option<(NodeId, Input<Paxos>)> {
         if let Some((from, to, message)) = self.network.pop_front() {
             return Some((to, Input::Receive { from, message }));
         }
-        let due = |node: &mut Node| Some((node.id, Input::Timer(node.due.pop_front()?)));
-        self.nodes.iter_mut().find_map(due)
+        let pop_timer =
+            |node: &mut Node| Some((node.id, Input::Timer(node.pending_timers.pop_front()?)));
+        self.nodes.iter_mut().find_map(pop_timer)
     }
 
     /// `INSERT … IF NOT EXISTS`, by several clients concurrently. Returns whether each insert
@@ -159,13 +172,20 @@ impl Cluster {
             (*node_id, operation)
         };
         let operations: Vec<_> = values.iter().map(insert).collect();
-        Ok(self.all(&operations)?.iter().map(is_written).collect())
+        Ok(self
+            .run_concurrently(&operations)?
+            .iter()
+            .map(is_written)
+            .collect())
     }
 
     /// The cell's version and value.
     fn select(&mut self, node_id: NodeId, cell: &str) -> Fallible<(Version, String)> {
         let key = cell.to_owned().into();
-        match self.all(&[(node_id, Operation::Get { key })])?.remove(0) {
+        match self
+            .run_concurrently(&[(node_id, Operation::Get { key })])?
+            .remove(0)
+        {
             Outcome::Value { version, value, .. } => {
                 Ok((version, String::from_utf8_lossy(&value).into_owned()))
             }
@@ -179,20 +199,20 @@ impl Cluster {
         &mut self,
         node_id: NodeId,
         cell: &str,
-        current: &str,
+        expected_value: &str,
         value: &str,
     ) -> Fallible<bool> {
         loop {
-            let (expected, stored) = self.select(node_id, cell)?;
-            if expected == Version::ZERO || stored != current {
+            let (expected_version, stored_value) = self.select(node_id, cell)?;
+            if expected_version == Version::ZERO || stored_value != expected_value {
                 return Ok(false);
             }
             let update = Operation::CompareAndSet {
                 key: cell.to_owned().into(),
-                expected,
+                expected: expected_version,
                 value: value.to_owned().into(),
             };
-            if is_written(&self.all(&[(node_id, update)])?[0]) {
+            if is_written(&self.run_concurrently(&[(node_id, update)])?[0]) {
                 return Ok(true);
             }
         }
@@ -205,21 +225,25 @@ fn is_written(outcome: &Outcome) -> bool {
 
 fn main() -> Fallible<()> {
     let mut cluster = Cluster::new()?;
-    let [a, b, c] = [1, 2, 3].map(NodeId);
-    let names = [(a, "Ada"), (b, "Barbara"), (c, "Grace")];
-    let granted = cluster.insert_if_not_exists("users/admin/name", &names)?;
-    for ((node, name), granted) in names.iter().zip(granted) {
-        let outcome = if granted { "applied" } else { "exists already" };
+    let [node_1, node_2, node_3] = [1, 2, 3].map(NodeId);
+    let names = [(node_1, "Ada"), (node_2, "Barbara"), (node_3, "Grace")];
+    let inserted_flags = cluster.insert_if_not_exists("users/admin/name", &names)?;
+    for ((node, name), is_inserted) in names.iter().zip(inserted_flags) {
+        let outcome = if is_inserted {
+            "applied"
+        } else {
+            "exists already"
+        };
         println!("node {node}: INSERT '{name}' IF NOT EXISTS: {outcome}");
     }
-    let (_, name) = cluster.select(c, "users/admin/name")?;
-    println!("node {c}: the admin is {name}");
+    let (_, name) = cluster.select(node_3, "users/admin/name")?;
+    println!("node {node_3}: the admin is {name}");
 
-    let mail = "users/admin/mail";
-    cluster.insert_if_not_exists(mail, &[(a, "old@example.org")])?;
-    for (node, value) in [(b, "new@example.org"), (c, "other@example.org")] {
-        let applied = cluster.update_if(node, mail, "old@example.org", value)?;
-        let outcome = if applied {
+    let mail_cell = "users/admin/mail";
+    cluster.insert_if_not_exists(mail_cell, &[(node_1, "old@example.org")])?;
+    for (node, value) in [(node_2, "new@example.org"), (node_3, "other@example.org")] {
+        let is_applied = cluster.update_if(node, mail_cell, "old@example.org", value)?;
+        let outcome = if is_applied {
             "applied"
         } else {
             "the condition does not hold"
@@ -241,8 +265,12 @@ mod tests {
             (NodeId(2), "Barbara"),
             (NodeId(3), "Grace"),
         ];
-        let granted = cluster.insert_if_not_exists("name", &names)?;
-        let winners: Vec<_> = names.iter().zip(granted).filter(|(_, won)| *won).collect();
+        let inserted_flags = cluster.insert_if_not_exists("name", &names)?;
+        let winners: Vec<_> = names
+            .iter()
+            .zip(inserted_flags)
+            .filter(|(_, has_won)| *has_won)
+            .collect();
         assert_eq!(winners.len(), 1, "{winners:?}");
         for node in 1..=3 {
             let (version, name) = cluster.select(NodeId(node), "name")?;
@@ -258,15 +286,18 @@ mod tests {
     #[test]
     fn an_update_is_applied_only_while_its_condition_holds() -> Fallible<()> {
         let mut cluster = Cluster::new()?;
-        let [a, b, c] = [1, 2, 3].map(NodeId);
+        let [node_1, node_2, node_3] = [1, 2, 3].map(NodeId);
         assert!(
-            !cluster.update_if(a, "mail", "", "x")?,
+            !cluster.update_if(node_1, "mail", "", "x")?,
             "there is no such row"
         );
-        cluster.insert_if_not_exists("mail", &[(a, "old")])?;
-        assert!(cluster.update_if(b, "mail", "old", "new")?);
-        assert!(!cluster.update_if(c, "mail", "old", "other")?);
-        assert_eq!(cluster.select(a, "mail")?, (Version(2), "new".to_owned()));
+        cluster.insert_if_not_exists("mail", &[(node_1, "old")])?;
+        assert!(cluster.update_if(node_2, "mail", "old", "new")?);
+        assert!(!cluster.update_if(node_3, "mail", "old", "other")?);
+        assert_eq!(
+            cluster.select(node_1, "mail")?,
+            (Version(2), "new".to_owned())
+        );
         Ok(())
     }
 }

@@ -32,19 +32,19 @@ const USAGE: &str =
     "usage: registers DIR ADDRESS,ADDRESS,ADDRESS run NODE | get KEY | set KEY VERSION VALUE";
 
 async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
-    let words: Vec<String> = env::args().skip(1).collect();
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let [dir, addresses, command @ ..] = &words[..] else {
+    let args: Vec<String> = env::args().skip(1).collect();
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let [dir, addresses, command @ ..] = &args[..] else {
         return Err(USAGE.into());
     };
-    let bytes = |text: &str| text.to_owned().into();
+    let to_bytes = |text: &str| text.to_owned().into();
     let operation = match *command {
         ["run", _] => None,
-        ["get", key] => Some(Operation::Get { key: bytes(key) }),
+        ["get", key] => Some(Operation::Get { key: to_bytes(key) }),
         ["set", key, version, value] => Some(Operation::CompareAndSet {
-            key: bytes(key),
+            key: to_bytes(key),
             expected: Version(version.parse()?),
-            value: bytes(value),
+            value: to_bytes(value),
         }),
         _ => return Err(USAGE.into()),
     };

@@ -18,25 +18,25 @@ fn main() -> Result<(), NodeError> {
     }
 
     println!("nodes 4 and 5 crash");
-    let mut crashed = cluster.split_off(&NodeId(4));
+    let mut crashed_nodes = cluster.split_off(&NodeId(4));
     for (id, (node, _)) in &mut cluster {
         propose(node, format!("node {id}"));
     }
     run(&mut cluster, &mut now)?;
-    let chosen = cluster[&NodeId(1)].1.clone().expect("a majority is up");
-    println!("the others choose {chosen:?}");
+    let chosen_value = cluster[&NodeId(1)].1.clone().expect("a majority is up");
+    println!("the others choose {chosen_value:?}");
 
     println!("they crash too, and all five restart");
-    crashed.append(&mut cluster);
-    for (id, (node, _)) in crashed {
+    crashed_nodes.append(&mut cluster);
+    for (id, (node, _)) in crashed_nodes {
         let mut node = Node::open(id, node.into_store(), Options::default())?;
         propose(&mut node, "too late".into());
         cluster.insert(id, (node, None));
     }
     run(&mut cluster, &mut now)?;
-    for (id, (_, learned)) in &cluster {
-        assert_eq!(learned.as_ref(), Some(&chosen));
-        println!("node {id} learns {chosen:?}");
+    for (id, (_, learned_value)) in &cluster {
+        assert_eq!(learned_value.as_ref(), Some(&chosen_value));
+        println!("node {id} learns {chosen_value:?}");
     }
     Ok(())
 }
@@ -60,11 +60,11 @@ fn run(cluster: &mut Cluster, now: &mut Duration) -> Result<(), NodeError> {
 fn tick(cluster: &mut Cluster, now: &mut Duration) -> Result<(), NodeError> {
     *now += Duration::from_millis(10);
     let mut network = Vec::new();
-    for (id, (node, learned)) in cluster.iter_mut() {
+    for (id, (node, learned_value)) in cluster.iter_mut() {
         node.step(*now, |to, bytes| network.push((*id, to, bytes.to_vec())))?;
         while let Some(event) = node.next_event() {
             if let Event::Chosen { value, .. } = event {
-                *learned = Some(value);
+                *learned_value = Some(value);
             }
         }
     }

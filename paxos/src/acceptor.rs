@@ -172,10 +172,10 @@ impl Paxos {
         if let Some(rejection) = register.rejection_for(instance.version, ballot) {
             return rejection;
         }
-        if let Some(existing) = register.acceptance_for(instance.version)
-            && existing.ballot == ballot
+        if let Some(existing_acceptance) = register.acceptance_for(instance.version)
+            && existing_acceptance.ballot == ballot
         {
-            return match existing.value == value {
+            return match existing_acceptance.value == value {
                 true => Verdict::Granted { changed: false },
                 false => Verdict::Conflict,
             };
@@ -235,12 +235,14 @@ impl Slots {
             return Ok(());
         };
         let accepted = register.accepted.as_ref();
-        if accepted
-            .is_some_and(|(v, a)| (*v, a.ballot) == (instance.version, ballot) && a.value != value)
-        {
+        if accepted.is_some_and(|(version, acceptance)| {
+            (*version, acceptance.ballot) == (instance.version, ballot) && acceptance.value != value
+        }) {
             return Err("two values accepted under one ballot");
         }
-        if accepted.is_none_or(|(v, a)| (*v, a.ballot) <= (instance.version, ballot)) {
+        if accepted.is_none_or(|(version, acceptance)| {
+            (*version, acceptance.ballot) <= (instance.version, ballot)
+        }) {
             register.accepted = Some((instance.version, Acceptance { ballot, value }));
             // A crash may have cut off the promise record that followed a rewritten acceptance. The
             // older record of that higher promise is then still needed, so advance `oldest_record` only if

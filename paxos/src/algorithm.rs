@@ -86,16 +86,18 @@ impl Algorithm for Paxos {
     /// Paxos works with any round-trip time, because a timeout that is too short only causes
     /// retransmissions. However, proposers livelock if their backoff is shorter than a round, and a
     /// reader preempts a proposer if it waits less than the proposer's last round trip. The
-    /// defaults suit a round trip of up to a fifth of [`Options::resend`].
+    /// defaults suit a round trip of up to a fifth of [`Options::resend_timeout`].
     fn timeouts(options: &Options) -> Option<Timeouts> {
         let defaults = Options::default();
         let has_default_waits = (options.resend, options.repair)
             == (defaults.resend, defaults.repair)
             && [Backoff::TURNS, Backoff::STICKY, Backoff::EXPONENTIAL].contains(&options.backoff);
-        let resend = options.resend;
+        let resend_timeout = options.resend;
         Some(match has_default_waits {
-            true => Timeouts::fixed("resend", resend, resend / 5).stretched_when(true),
-            false => Timeouts::fixed("resend", resend, resend),
+            true => {
+                Timeouts::fixed("resend", resend_timeout, resend_timeout / 5).stretched_when(true)
+            }
+            false => Timeouts::fixed("resend", resend_timeout, resend_timeout),
         })
     }
 

@@ -102,7 +102,8 @@ impl PaxosInvariants {
     }
 
     fn is_chosen(&self, instance: &Instance) -> bool {
-        self.history(instance).is_some_and(|h| h.chosen.is_some())
+        self.history(instance)
+            .is_some_and(|history| history.chosen.is_some())
     }
 
     /// Checks a durable promise or acceptance of `ballot`. `is_repeat` is true if the node has
@@ -160,8 +161,8 @@ impl PaxosInvariants {
         let all_members_observed = self.last_seen_numbers.iter().all(Option::is_some);
         let register = self.register_mut(&instance.key);
         if let Some(position) = quorums.members().position(node) {
-            let newest = &mut register.accepted[position];
-            *newest = (*newest).max((instance.version, ballot));
+            let newest_acceptance = &mut register.accepted[position];
+            *newest_acceptance = (*newest_acceptance).max((instance.version, ballot));
         }
         let history = register.versions.entry(instance.version).or_default();
         let was_proposed = !all_members_observed || history.proposed_values.contains(value);
@@ -175,8 +176,8 @@ impl PaxosInvariants {
         if is_same_value && quorums.is_phase2(ballot_acceptances.1) {
             match &history.chosen {
                 None => history.chosen = Some((ballot, value.clone())),
-                Some((earlier_ballot, chosen)) if chosen != value => {
-                    conflicting_choice = Some((*earlier_ballot, chosen.clone()));
+                Some((earlier_ballot, chosen_value)) if chosen_value != value => {
+                    conflicting_choice = Some((*earlier_ballot, chosen_value.clone()));
                 }
                 Some(_) => {}
             }
@@ -200,13 +201,14 @@ impl PaxosInvariants {
 
     /// Checks that the version before `instance` is chosen, unless `instance` is the first version.
     fn check_succession(&mut self, node: NodeId, instance: &Instance) -> Result<(), Violation> {
-        let previous = Instance {
+        let previous_instance = Instance {
             key: instance.key.clone(),
             version: instance.version.previous(),
         };
-        let is_valid = previous.version == Version::ZERO || self.is_chosen(&previous);
+        let is_valid =
+            previous_instance.version == Version::ZERO || self.is_chosen(&previous_instance);
         self.check(Property::Succession, is_valid, || {
-            format!("node {node} began {instance} before {previous} was chosen")
+            format!("node {node} began {instance} before {previous_instance} was chosen")
         })
     }
 
@@ -217,23 +219,24 @@ impl PaxosInvariants {
         instance: &Instance,
         ballot: Ballot,
     ) -> Result<(), Violation> {
-        let previous = Instance {
+        let previous_instance = Instance {
             key: instance.key.clone(),
             version: instance.version.previous(),
         };
         let mut acceptances = self
-            .history(&previous)
+            .history(&previous_instance)
             .into_iter()
-            .flat_map(|h| &h.acceptances);
-        let lowest = acceptances.find(|(_, (_, tally))| self.quorums.is_phase2(*tally));
-        let is_owner = lowest.is_some_and(|(lowest, _)| {
+            .flat_map(|history| &history.acceptances);
+        let lowest_choice =
+            acceptances.find(|(_, (_, acceptors))| self.quorums.is_phase2(*acceptors));
+        let is_owner = lowest_choice.is_some_and(|(lowest_ballot, _)| {
             Ballot {
                 round: 0,
-                ..*lowest
+                ..*lowest_ballot
             } == ballot
         });
         self.check(Property::AcceptNeedsPromises, is_owner, || {
-            format!("node {node} used round 0 of {instance}, but this incarnation did not win {previous}")
+            format!("node {node} used round 0 of {instance}, but this incarnation did not win {previous_instance}")
         })
     }
 
@@ -244,13 +247,16 @@ impl PaxosInvariants {
         if last_checked_boot == state.boot {
             return Ok(());
         }
-        let is_lost = |(key, durable): &(&Key, &RegisterHistory)| {
-            let recovered = state.slots.get(key).map(|slot| &slot.register);
-            let promised = recovered.map(|recovered| (recovered.version, recovered.promised));
-            let accepted = recovered.and_then(|recovered| recovered.accepted.as_ref());
+        let is_lost = |(key, durable_history): &(&Key, &RegisterHistory)| {
+            let recovered_register = state.slots.get(key).map(|slot| &slot.register);
+            let promised = recovered_register.map(|recovered_register| {
+                (recovered_register.version, recovered_register.promised)
+            });
+            let accepted = recovered_register
+                .and_then(|recovered_register| recovered_register.accepted.as_ref());
             let accepted = accepted.map(|(version, newest)| (*version, newest.ballot));
-            promised.unwrap_or_default() < durable.promised[position]
-                || accepted.unwrap_or_default() < durable.accepted[position]
+            promised.unwrap_or_default() < durable_history.promised[position]
+                || accepted.unwrap_or_default() < durable_history.accepted[position]
         };
         let lost_key = self.registers.iter().find(is_lost);
         let lost_key = lost_key.map(|(key, _)| key.clone());
@@ -266,7 +272,9 @@ impl PaxosInvariants {
         instance: &Instance,
         value: Option<&Bytes>,
     ) -> Result<(), Violation> {
-        let chosen = self.history(instance).and_then(|h| h.chosen.as_ref());
+        let chosen = self
+            .history(instance)
+            .and_then(|history| history.chosen.as_ref());
         let is_valid = chosen.is_some_and(|(_, chosen)| value.is_none_or(|value| chosen == value));
         let chosen_text = (!is_valid).then(|| format!("{chosen:?}"));
         self.check(Property::ToldIsChosen, is_valid, || {
@@ -320,13 +328,15 @@ impl Invariants<Paxos> for PaxosInvariants {
             Message::Accept {
                 instance, ballot, ..
             } => {
-                let promises = self.history(instance).and_then(|h| h.promises.get(ballot));
-                let tally = promises.copied().unwrap_or_default();
-                let is_valid = self.quorums.is_phase1(tally);
+                let promises = self
+                    .history(instance)
+                    .and_then(|history| history.promises.get(ballot));
+                let promisers = promises.copied().unwrap_or_default();
+                let is_valid = self.quorums.is_phase1(promisers);
                 self.check(Property::AcceptNeedsPromises, is_valid, || {
-                    let count = tally.count();
+                    let promise_count = promisers.count();
                     format!(
-                        "node {node} sent an accept for {instance} at ballot {ballot} with {count} promises on disk"
+                        "node {node} sent an accept for {instance} at ballot {ballot} with {promise_count} promises on disk"
                     )
                 })
             }

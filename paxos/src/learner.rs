@@ -41,8 +41,10 @@ impl Paxos {
         source: LearnSource,
         effects: &mut Effects<Self>,
     ) {
-        let existing = self.slots[slot].learned.as_ref();
-        if existing.is_some_and(|existing| existing.version >= instance.version) {
+        let already_learned = self.slots[slot].learned.as_ref();
+        if already_learned
+            .is_some_and(|already_learned| already_learned.version >= instance.version)
+        {
             return;
         }
         let acceptance = self.share_or_copy_value(slot, instance.version, acceptance);
@@ -105,12 +107,12 @@ impl Paxos {
             return;
         }
         let slot = self.slots.find_or_create(&instance.key);
-        let accepted = || {
+        let accepted_value = || {
             let accepted = self.slots[slot].register.acceptance_for(instance.version)?;
             (accepted.ballot == ballot).then(|| accepted.value.clone())
         };
         // If the message omits the value, only an acceptance of that exact ballot identifies it.
-        let Some(value) = value.or_else(accepted) else {
+        let Some(value) = value.or_else(accepted_value) else {
             return;
         };
         self.learn(

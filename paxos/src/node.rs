@@ -254,22 +254,27 @@ impl Paxos {
         quorum_size: usize,
         preferred: Tally,
     ) -> impl Iterator<Item = NodeId> {
-        let (me, members) = (self.config.node(), self.config.quorums().members());
+        let (own_id, members) = (self.config.node(), self.config.quorums().members());
         let is_thrifty = self.config.options().thrifty;
-        let mut peers = [me; Members::MAX];
-        for (peer, node) in peers.iter_mut().zip(members.others(me)) {
+        let mut peers = [own_id; Members::MAX];
+        for (peer, node) in peers.iter_mut().zip(members.others(own_id)) {
             *peer = node;
         }
         peers[..members.count() - 1].sort_unstable_by_key(|node| {
             let is_silent = is_thrifty && self.silent_peers.contains(node);
-            (is_silent, !preferred.has(members, *node), *node < me, *node)
+            (
+                is_silent,
+                !preferred.has(members, *node),
+                *node < own_id,
+                *node,
+            )
         });
-        let count = if is_thrifty {
+        let contacted_count = if is_thrifty {
             quorum_size
         } else {
             members.count()
         };
-        peers.into_iter().take(count - 1)
+        peers.into_iter().take(contacted_count - 1)
     }
 
     /// The slots of the proposals that satisfy `predicate`, oldest first.
@@ -287,7 +292,7 @@ impl Paxos {
             let members = self.config.quorums().members();
             let silent_peers = contacted
                 .iter(members)
-                .filter(|n| !responded.has(members, *n));
+                .filter(|node| !responded.has(members, *node));
             self.silent_peers.extend(silent_peers);
         }
     }

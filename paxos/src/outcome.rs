@@ -39,8 +39,8 @@ impl Paxos {
             Phase::Accepting { .. } => quorums.phase2_size(),
             Phase::Waiting => return,
         };
-        let remaining = quorums.members().count() - proposal.rejected_by.count();
-        if give_up == GiveUp::FirstReject || remaining < quorum_size {
+        let non_rejecting_count = quorums.members().count() - proposal.rejected_by.count();
+        if give_up == GiveUp::FirstReject || non_rejecting_count < quorum_size {
             self.abandon_ballot(slot, effects);
         }
     }
@@ -70,9 +70,12 @@ impl Paxos {
     }
 
     fn is_out_of_attempts(&self, slot: SlotId) -> bool {
-        let limit = self.config.options().attempts;
-        let attempts = self.slots.proposal(slot).map_or(0, |p| p.attempts);
-        limit.is_some_and(|limit| attempts >= limit)
+        let attempts_max = self.config.options().attempts;
+        let attempts = self
+            .slots
+            .proposal(slot)
+            .map_or(0, |proposal| proposal.attempts);
+        attempts_max.is_some_and(|attempts_max| attempts >= attempts_max)
     }
 
     /// Starts the next ballot once the backoff has elapsed.
@@ -134,10 +137,10 @@ impl Paxos {
                 return false;
             };
             let has_accepted = |node| proposal.accepted_by.has(members, node);
-            let remaining = members
+            let usable_acceptors = members
                 .iter()
                 .filter(|node| has_accepted(*node) || !self.silent_peers.contains(node));
-            value.len() > LARGE_VALUE_BYTES && remaining.count() < quorums.phase2_size()
+            value.len() > LARGE_VALUE_BYTES && usable_acceptors.count() < quorums.phase2_size()
         };
         for slot in self.proposals_where(is_stuck) {
             self.start_phase1(slot, effects);
@@ -173,12 +176,12 @@ impl Paxos {
         effects: &mut Effects<Self>,
     ) {
         let members = self.config.quorums().members();
-        let state = &mut self.slots[slot];
-        let Some(proposal) = &mut state.proposal else {
+        let slot_state = &mut self.slots[slot];
+        let Some(proposal) = &mut slot_state.proposal else {
             return;
         };
         let instance = Instance {
-            key: state.key.clone(),
+            key: slot_state.key.clone(),
             version: proposal.version,
         };
         let ballot = proposal.ballot;

@@ -180,8 +180,8 @@ impl Paxos {
         instance: &Instance,
         effects: &mut Effects<Self>,
     ) -> bool {
-        let state = &self.slots[slot];
-        let learned = state.learned.as_ref();
+        let slot_state = &self.slots[slot];
+        let learned = slot_state.learned.as_ref();
         if let Some(learned) = learned
             && learned.version == instance.version
         {
@@ -193,10 +193,10 @@ impl Paxos {
             effects.emit_early(event, Early::QuorumHolds);
             return true;
         }
-        let pending_proposal = state.proposal.as_ref();
+        let pending_proposal = slot_state.proposal.as_ref();
         let newest_version = learned
             .map_or(Version::ZERO, |learned| learned.version)
-            .max(state.register.version)
+            .max(slot_state.register.version)
             .max(
                 pending_proposal.map_or(Version::ZERO, |pending_proposal| pending_proposal.version),
             );
@@ -263,8 +263,8 @@ impl Paxos {
 
     /// Phase 1a under the next ballot.
     pub(crate) fn start_phase1(&mut self, slot: SlotId, effects: &mut Effects<Self>) {
-        let state = &mut self.slots[slot];
-        let Some(proposal) = &mut state.proposal else {
+        let slot_state = &mut self.slots[slot];
+        let Some(proposal) = &mut slot_state.proposal else {
             return;
         };
         let version = proposal.version;
@@ -274,7 +274,7 @@ impl Paxos {
             proposal.preemptions == 0 || self.config.options().ballots == Ballots::Outrank;
         proposal.highest_seen_ballot = proposal
             .highest_seen_ballot
-            .max(state.register.promised_for(version));
+            .max(slot_state.register.promised_for(version));
         let ballot_to_exceed = if should_outrank {
             proposal.highest_seen_ballot
         } else {
@@ -293,7 +293,7 @@ impl Paxos {
             highest_acceptance: None,
         };
         self.counters.rounds += 1;
-        let instance = state.instance(version);
+        let instance = slot_state.instance(version);
         let verdict = self.prepare_local(slot, &instance, ballot, effects);
         if !matches!(verdict, Verdict::Superseded { .. }) {
             self.send_phase_request(
@@ -358,15 +358,14 @@ impl Paxos {
         accepted: Option<Acceptance>,
         effects: &mut Effects<Self>,
     ) {
-        if accepted
-            .as_ref()
-            .is_some_and(|a| a.ballot >= ballot || !is_valid_proposal(version, a.ballot))
-        {
+        if accepted.as_ref().is_some_and(|acceptance| {
+            acceptance.ballot >= ballot || !is_valid_proposal(version, acceptance.ballot)
+        }) {
             // Either a late duplicate from an acceptor that has since accepted this ballot, or a
             // faulty peer.
             return;
         }
-        let first_wins = planted!(self.config, WrongPromiseValue);
+        let adopts_first_value = planted!(self.config, WrongPromiseValue);
         let quorums = self.config.quorums();
         let Some(proposal) = self.slots[slot].current_proposal(version, ballot) else {
             return; // The ballot was abandoned, or the proposal has ended.
@@ -383,9 +382,11 @@ impl Paxos {
         }
         // Adopt the value of the highest ballot, whatever the order in which the promises arrive
         // [Lamport01 §2.2, P2c].
-        let is_higher =
-            accepted.as_ref().map(|a| a.ballot) > highest_acceptance.as_ref().map(|a| a.ballot);
-        if is_higher && !(first_wins && highest_acceptance.is_some()) {
+        let is_higher = accepted.as_ref().map(|acceptance| acceptance.ballot)
+            > highest_acceptance
+                .as_ref()
+                .map(|acceptance| acceptance.ballot);
+        if is_higher && !(adopts_first_value && highest_acceptance.is_some()) {
             *highest_acceptance = accepted;
         }
         if quorums.is_phase1(*promised) {
@@ -446,17 +447,17 @@ impl Paxos {
         verdict: Verdict,
         effects: &mut Effects<Self>,
     ) {
-        let me = self.config.node();
+        let own_id = self.config.node();
         match verdict {
             Verdict::Granted { .. } => {
                 if planted!(self.config, WrongEarly) {
-                    self.on_accepted(me, slot, version, ballot, effects);
+                    self.on_accepted(own_id, slot, version, ballot, effects);
                     let accepted = None;
-                    self.on_promise(me, slot, version, ballot, accepted, effects);
+                    self.on_promise(own_id, slot, version, ballot, accepted, effects);
                 }
             }
             Verdict::Reject { promised } => {
-                self.on_reject(me, slot, version, ballot, promised, effects);
+                self.on_reject(own_id, slot, version, ballot, promised, effects);
             }
             Verdict::Superseded { by } => self.on_superseded(slot, version, by, effects),
             Verdict::Conflict => self.counters.refused.second_values += 1,
@@ -535,22 +536,22 @@ impl Paxos {
         response: LocalResponse,
         effects: &mut Effects<Self>,
     ) {
-        let me = self.config.node();
+        let own_id = self.config.node();
         match response {
             LocalResponse::Promise {
                 slot,
                 version,
                 ballot,
                 accepted,
-            } => self.on_promise(me, slot, version, ballot, accepted, effects),
+            } => self.on_promise(own_id, slot, version, ballot, accepted, effects),
             LocalResponse::Acceptance {
                 slot,
                 version,
                 ballot,
             } => {
-                self.on_accepted(me, slot, version, ballot, effects);
+                self.on_accepted(own_id, slot, version, ballot, effects);
             }
-            LocalResponse::Report { read, report } => self.on_report(me, read, report, effects),
+            LocalResponse::Report { read, report } => self.on_report(own_id, read, report, effects),
         }
     }
 }

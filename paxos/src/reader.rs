@@ -95,8 +95,14 @@ enum ReadDecision {
 
 impl Read {
     fn newest_accepted_version(&self) -> Version {
-        let accepted = self.reports.iter().filter_map(|(_, r)| r.accepted.as_ref());
-        accepted.map(|(v, _)| *v).max().unwrap_or_default()
+        let accepted = self
+            .reports
+            .iter()
+            .filter_map(|(_, report)| report.accepted.as_ref());
+        accepted
+            .map(|(version, _)| *version)
+            .max()
+            .unwrap_or_default()
     }
 
     /// The reported acceptances of `version`, each with whether its sender knows that it is chosen.
@@ -151,7 +157,7 @@ impl Paxos {
         read.attempts = read.attempts.saturating_add(1);
         (read.awaiting_proposer, read.repairing) = (false, false);
         let (id, key) = (read.id, read.key.clone());
-        let me = self.config.node();
+        let own_id = self.config.node();
         let mut contacted = Tally::EMPTY;
         for node in self.select_peers(self.config.quorums().phase1_size(), Tally::EMPTY) {
             contacted.add(self.config.quorums().members(), node);
@@ -169,7 +175,7 @@ impl Paxos {
             self.unsynced_responses
                 .push(effects.last(), LocalResponse::Report { read: id, report });
         } else {
-            self.on_report(me, id, report, effects);
+            self.on_report(own_id, id, report, effects);
         }
     }
 
@@ -180,7 +186,9 @@ impl Paxos {
         let register = slot.map(|slot| &slot.register);
         let accepted = register.and_then(|register| register.accepted.clone());
         let version = register.map_or(Version::ZERO, |register| register.version);
-        let newest_accepted = accepted.as_ref().map_or(Version::ZERO, |(v, _)| *v);
+        let newest_accepted = accepted
+            .as_ref()
+            .map_or(Version::ZERO, |(accepted_version, _)| *accepted_version);
         match slot.and_then(|slot| slot.learned.as_ref()) {
             Some(learned) if learned.version >= newest_accepted => Report {
                 version: version.max(learned.version),
@@ -228,7 +236,9 @@ impl Paxos {
             && report
                 .accepted
                 .as_ref()
-                .is_none_or(|(v, a)| *v <= report.version && is_valid_proposal(*v, a.ballot));
+                .is_none_or(|(version, acceptance)| {
+                    *version <= report.version && is_valid_proposal(*version, acceptance.ballot)
+                });
         if !is_valid {
             self.counters.refused.unsound_numbers += 1;
             return;
@@ -257,30 +267,33 @@ impl Paxos {
         if newest_accepted == Version::ZERO {
             return ReadDecision::NothingChosen;
         }
-        let highest_acceptance = read.acceptances(newest_accepted).map(|(a, _)| a).max();
+        let highest_acceptance = read
+            .acceptances(newest_accepted)
+            .map(|(acceptance, _)| acceptance)
+            .max();
         let highest_acceptance =
             highest_acceptance.expect("somebody has accepted the newest version");
         // Rule 2: a phase 2 quorum reports one ballot, or an acceptor knows the outcome.
-        let is_chosen = |a: &Acceptance| {
-            let same_ballot = read
+        let is_chosen = |candidate: &Acceptance| {
+            let same_ballot_acceptances = read
                 .acceptances(newest_accepted)
-                .filter(|(b, _)| b.ballot == a.ballot);
-            same_ballot.count() >= quorums.phase2_size()
+                .filter(|(other, _)| other.ballot == candidate.ballot);
+            same_ballot_acceptances.count() >= quorums.phase2_size()
         };
-        let chosen = read
+        let chosen_acceptance = read
             .acceptances(newest_accepted)
-            .find(|(a, is_learned)| *is_learned || is_chosen(a));
-        if let Some((acceptance, _)) = chosen {
+            .find(|(candidate, is_learned)| *is_learned || is_chosen(candidate));
+        if let Some((acceptance, _)) = chosen_acceptance {
             return ReadDecision::Chosen(newest_accepted, acceptance.clone());
         }
         // Rule 3: the floor was chosen before every report, so the highest ballot has its value.
         if newest_accepted == read.chosen_floor || planted!(self.config, ReadUnchosen) {
             return ReadDecision::Chosen(newest_accepted, highest_acceptance.clone());
         }
-        let highest_started = read.reports.iter().map(|(_, r)| r.version).max();
-        let highest_started = highest_started.unwrap_or_default();
-        if highest_started > newest_accepted {
-            let floor = highest_started.previous();
+        let highest_started_version = read.reports.iter().map(|(_, report)| report.version).max();
+        let highest_started_version = highest_started_version.unwrap_or_default();
+        if highest_started_version > newest_accepted {
+            let floor = highest_started_version.previous();
             // If the floor does not advance, a version was started before its predecessor was
             // chosen: an application violated succession. Retry on the timer, not immediately.
             return if floor > read.chosen_floor {
@@ -361,8 +374,8 @@ impl Paxos {
             self.start_repair(slot, version, value, effects);
             return;
         }
-        let limit = self.config.options().attempts;
-        if limit.is_some_and(|limit| read.attempts >= limit) {
+        let attempts_max = self.config.options().attempts;
+        if attempts_max.is_some_and(|attempts_max| read.attempts >= attempts_max) {
             self.give_up_read(number, effects);
             return;
         }
@@ -423,9 +436,10 @@ impl Paxos {
     }
 
     fn reads_awaiting_repair(&self, key: &Key) -> Vec<u64> {
-        let readers = self.pending_reads_of(key).iter();
-        let repairing = |number: &&u64| self.reads.get(number).is_some_and(|read| read.repairing);
-        readers.filter(repairing).copied().collect()
+        let read_numbers = self.pending_reads_of(key).iter();
+        let is_repairing =
+            |number: &&u64| self.reads.get(number).is_some_and(|read| read.repairing);
+        read_numbers.filter(is_repairing).copied().collect()
     }
 
     /// Whether a read waits for the proposal of `key`.
@@ -476,9 +490,9 @@ impl Paxos {
     fn remove_read(&mut self, number: u64, effects: &mut Effects<Self>) -> Option<Read> {
         let read = self.reads.remove(&number)?;
         self.pending_requests.remove(&read.token);
-        if let Some(readers) = self.reads_by_key.get_mut(&read.key) {
-            readers.retain(|reader| *reader != number);
-            if readers.is_empty() {
+        if let Some(read_numbers) = self.reads_by_key.get_mut(&read.key) {
+            read_numbers.retain(|other_number| *other_number != number);
+            if read_numbers.is_empty() {
                 self.reads_by_key.remove(&read.key);
             }
         }

@@ -65,7 +65,7 @@ impl Paxos {
         min_rewrites: usize,
         effects: &mut Effects<Paxos>,
     ) -> Option<Lsn> {
-        let (start, before_lsn, debt_bytes) = match self.reclaim_cursor.take() {
+        let (first_slot, before_lsn, debt_bytes) = match self.reclaim_cursor.take() {
             Some(ReclaimCursor {
                 visited,
                 before_lsn,
@@ -77,12 +77,15 @@ impl Paxos {
             .saturating_sub(MIN_STEP_BYTES)
             .min(MAX_CALL_BYTES);
         let (mut rewritten_count, mut work_bytes) = (0, 0);
-        for (visited_in_call, id) in (start..self.slots.len()).enumerate() {
-            let Slot { key, register, .. } = &mut self.slots[SlotId(id)];
+        for (visited_in_call, slot_index) in (first_slot..self.slots.len()).enumerate() {
+            let Slot { key, register, .. } = &mut self.slots[SlotId(slot_index)];
             if register.oldest_record.0 < before_lsn {
                 register.rewrite(key, effects);
                 rewritten_count += 1;
-                let value_len = register.accepted.as_ref().map(|(_, a)| a.value.len());
+                let value_len = register
+                    .accepted
+                    .as_ref()
+                    .map(|(_, acceptance)| acceptance.value.len());
                 work_bytes += RECORD_OVERHEAD_BYTES + key.len() + value_len.unwrap_or_default();
             } else {
                 // Visiting a register also counts as work.
@@ -92,8 +95,10 @@ impl Paxos {
                 || visited_in_call >= min_rewrites.saturating_mul(16))
                 && work_bytes >= due_bytes
             {
-                let (visited, debt_bytes) =
-                    (id + 1, IgnoredInEq(debt_bytes.saturating_sub(work_bytes)));
+                let (visited, debt_bytes) = (
+                    slot_index + 1,
+                    IgnoredInEq(debt_bytes.saturating_sub(work_bytes)),
+                );
                 self.reclaim_cursor = Some(ReclaimCursor {
                     visited,
                     before_lsn,
@@ -122,10 +127,10 @@ impl Register {
                 value: acceptance.value.clone(),
             }));
         }
-        let acceptance_implies_promise = self
-            .accepted
-            .as_ref()
-            .is_some_and(|(v, a)| (*v, a.ballot) == (self.version, self.promised));
+        let acceptance_implies_promise =
+            self.accepted.as_ref().is_some_and(|(version, acceptance)| {
+                (*version, acceptance.ballot) == (self.version, self.promised)
+            });
         if !acceptance_implies_promise && self.promised > Ballot::ZERO {
             let lsn = effects.persist(Record::Promised {
                 instance: Instance {

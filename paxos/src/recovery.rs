@@ -31,10 +31,10 @@ impl RegisterRecovery for Paxos {
             let Some(accepted) = &register.accepted else {
                 continue;
             };
-            let best = newest_by_key.entry(key).or_insert(accepted);
-            if rank(accepted) > rank(best) {
-                *best = accepted;
-            } else if rank(accepted) == rank(best) && accepted != *best {
+            let newest_accepted = newest_by_key.entry(key).or_insert(accepted);
+            if rank(accepted) > rank(newest_accepted) {
+                *newest_accepted = accepted;
+            } else if rank(accepted) == rank(newest_accepted) && accepted != *newest_accepted {
                 return Err(key.clone());
             }
         }

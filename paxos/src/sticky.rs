@@ -94,11 +94,11 @@ impl Paxos {
         self.sticky_bug = Some(bug);
         if bug == StickyBug::RoundZeroSurvivesRestart {
             for slot in (0..self.slots.len()).map(SlotId) {
-                let state = &mut self.slots[slot];
-                if let Some((version, acceptance)) = &state.register.accepted
+                let slot_state = &mut self.slots[slot];
+                if let Some((version, acceptance)) = &slot_state.register.accepted
                     && acceptance.ballot.node == self.config.node()
                 {
-                    state.round_zero_claim.version = version.next();
+                    slot_state.round_zero_claim.version = version.next();
                 }
             }
         }
@@ -115,8 +115,9 @@ impl Paxos {
 
     /// Called when a ballot of this node has chosen `version`.
     pub(crate) fn grant_round_zero(&mut self, slot: SlotId, version: Version, was_free: bool) {
-        let any_ballot = consensus_core::planted!(self.sticky_bug, StickyBug::AdopterOwnsRoundZero);
-        if self.is_sticky() && (was_free || any_ballot) {
+        let grants_any_ballot =
+            consensus_core::planted!(self.sticky_bug, StickyBug::AdopterOwnsRoundZero);
+        if self.is_sticky() && (was_free || grants_any_ballot) {
             self.slots[slot].round_zero_claim.version = version.next();
         }
     }
@@ -132,9 +133,9 @@ impl Paxos {
         if consensus_core::planted!(self.sticky_bug, StickyBug::RoundZeroReused) {
             self.slots[slot].round_zero_claim.version = claim.version;
         }
-        let any_version =
+        let claims_any_version =
             consensus_core::planted!(self.sticky_bug, StickyBug::RoundZeroOfAnyVersion);
-        if any_version && claim.version > Version::ZERO && claim.version < version {
+        if claims_any_version && claim.version > Version::ZERO && claim.version < version {
             return true;
         }
         claim.version == version && !claim.is_contended && self.all_members_are_sticky()
@@ -147,14 +148,18 @@ impl Paxos {
             let Some(&slot) = self.proposal_slots.get(&number) else {
                 continue;
             };
-            let state = &mut self.slots[slot];
-            let Some(proposal) = state.proposal.as_mut().filter(|p| p.attempts == 0) else {
+            let slot_state = &mut self.slots[slot];
+            let Some(proposal) = slot_state
+                .proposal
+                .as_mut()
+                .filter(|proposal| proposal.attempts == 0)
+            else {
                 continue;
             };
-            if (state.register.version, state.register.promised)
+            if (slot_state.register.version, slot_state.register.promised)
                 > (proposal.version, self.ballot_template)
             {
-                proposal.highest_seen_ballot = state.register.promised_for(proposal.version);
+                proposal.highest_seen_ballot = slot_state.register.promised_for(proposal.version);
                 self.take_turn(slot, effects);
             } else {
                 proposal.attempts = 1;

@@ -12,16 +12,17 @@ use core::{ops::RangeInclusive, time::Duration};
 impl Paxos {
     /// Starts the first ballot of a proposal, unless it is another node's turn.
     pub(crate) fn take_turn(&mut self, slot: SlotId, effects: &mut Effects<Self>) {
-        let state = &mut self.slots[slot];
-        let Some(proposal) = &mut state.proposal else {
+        let slot_state = &mut self.slots[slot];
+        let Some(proposal) = &mut slot_state.proposal else {
             return;
         };
         if self.config.options().backoff.takes_turns() && !proposal.is_repair {
             // `start_phase1` picks a round above this one.
-            proposal.ballot.round = state.seniority.into();
-            state.seniority = state.seniority.saturating_add(1);
+            proposal.ballot.round = slot_state.seniority.into();
+            slot_state.seniority = slot_state.seniority.saturating_add(1);
             let (number, rival_ballot) = (proposal.number, proposal.highest_seen_ballot);
-            if rival_ballot.round > u64::from(state.seniority) && self.yields_to(rival_ballot) {
+            if rival_ballot.round > u64::from(slot_state.seniority) && self.yields_to(rival_ballot)
+            {
                 return effects.set_timer(Timer::Retry(number), self.retry_delay(rival_ballot, 0));
             }
         }
@@ -57,8 +58,9 @@ impl Paxos {
         if !backoff.takes_turns() {
             return;
         }
-        let waiting_slots = self
-            .proposals_where(|p| p.phase == Phase::Waiting && p.highest_seen_ballot.node == node);
+        let waiting_slots = self.proposals_where(|proposal| {
+            proposal.phase == Phase::Waiting && proposal.highest_seen_ballot.node == node
+        });
         for proposal in waiting_slots
             .into_iter()
             .filter_map(|slot| self.slots.proposal(slot))

@@ -25,11 +25,11 @@ use std::{
 };
 
 /// Size in bytes of each value that fills the state.
-const VALUE: usize = 64 << 10;
+const VALUE_BYTES: usize = 64 << 10;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// A node counts as caught up when it lags by fewer entries than this, because the log keeps
 /// growing.
-const NEAR: u64 = 500;
+const CAUGHT_UP_LAG: u64 = 500;
 /// Number of clients whose latency is measured. Each has one 256-byte call in flight.
 const CLIENTS: u32 = 4;
 
@@ -39,9 +39,9 @@ struct Values(BTreeMap<u32, Bytes>);
 
 impl StateMachine for Values {
     fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
-        if let Some((number, _)) = command.split_first_chunk() {
+        if let Some((key, _)) = command.split_first_chunk() {
             let value = Bytes::copy_from_slice(command);
-            self.0.insert(u32::from_le_bytes(*number), value);
+            self.0.insert(u32::from_le_bytes(*key), value);
         }
         Bytes::new()
     }
@@ -54,9 +54,9 @@ impl StateMachine for Values {
 
     fn restore(&mut self, chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
         for chunk in chunks {
-            let (number, _) = chunk.split_first_chunk().ok_or("a value without number")?;
-            let number = u32::from_le_bytes(*number);
-            self.0.insert(number, chunk);
+            let (key, _) = chunk.split_first_chunk().ok_or("a value without number")?;
+            let key = u32::from_le_bytes(*key);
+            self.0.insert(key, chunk);
         }
         Ok(())
     }
@@ -72,25 +72,25 @@ async fn main() -> ExitCode {
 }
 
 async fn run() -> Result<(), Box<dyn Error>> {
-    let words: Vec<String> = env::args().skip(1).collect();
-    match &words[..] {
+    let args: Vec<String> = env::args().skip(1).collect();
+    match &args[..] {
         [dir, addresses, node] => {
-            let site = site(dir.as_ref(), &parse(addresses)?)?;
+            let cluster = open_cluster(dir.as_ref(), &parse_addresses(addresses)?)?;
             let node = NodeId(node.parse()?);
-            let mut node = site.start::<Raft, _>(node, Values::default()).await?;
+            let mut node = cluster.start::<Raft, _>(node, Values::default()).await?;
             Ok(node.wait().await?)
         }
-        [mebibytes] => drive(mebibytes.parse()?).await,
+        [mebibytes] => measure_catch_up(mebibytes.parse()?).await,
         _ => Err("usage: catch_up MEBIBYTES".into()),
     }
 }
 
-fn parse(addresses: &str) -> Result<Vec<SocketAddr>, Box<dyn Error>> {
+fn parse_addresses(addresses: &str) -> Result<Vec<SocketAddr>, Box<dyn Error>> {
     let addresses: Result<_, _> = addresses.split(',').map(str::parse).collect();
     Ok(addresses?)
 }
 
-fn site(dir: &Path, addresses: &[SocketAddr]) -> Result<ClusterDir, Box<dyn Error>> {
+fn open_cluster(dir: &Path, addresses: &[SocketAddr]) -> Result<ClusterDir, Box<dyn Error>> {
     Ok(ClusterDir::open_or_create(dir, addresses)?)
 }
 
@@ -120,35 +120,35 @@ impl Nodes {
     }
 
     /// The peak memory of each node.
-    fn memory(&self) -> String {
-        let peak = |child: &Child| {
+    fn peak_memory(&self) -> String {
+        let peak_mib = |child: &Child| {
             let status = fs::read_to_string(format!("/proc/{}/status", child.id())).ok()?;
             let line = status.lines().find(|line| line.starts_with("VmHWM"))?;
             let kib: u64 = line.split_whitespace().nth(1)?.parse().ok()?;
             Some(kib / 1024)
         };
-        let peaks: Option<Vec<u64>> = self.children.iter().map(peak).collect();
-        peaks.map_or("unknown".into(), |mib| format!("{mib:?} MiB at most"))
+        let peaks_mib: Option<Vec<u64>> = self.children.iter().map(peak_mib).collect();
+        peaks_mib.map_or("unknown".into(), |mib| format!("{mib:?} MiB at most"))
     }
 }
 
-async fn drive(mebibytes: usize) -> Result<(), Box<dyn Error>> {
+async fn measure_catch_up(mebibytes: usize) -> Result<(), Box<dyn Error>> {
     let sockets: Result<Vec<_>, _> = (0..3).map(|_| UdpSocket::bind("127.0.0.1:0")).collect();
     let addresses: Result<Vec<_>, _> = sockets?.iter().map(UdpSocket::local_addr).collect();
     let addresses = addresses?;
     let dir = env::current_dir()?.join(format!("target/catch-up-{}", std::process::id()));
-    let site = site(&dir, &addresses)?;
-    let text: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
+    let cluster = open_cluster(&dir, &addresses)?;
+    let address_texts: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
     let mut nodes = Nodes {
         dir,
-        addresses: text.join(","),
+        addresses: address_texts.join(","),
         children: Vec::new(),
     };
     nodes.start(1)?;
     nodes.start(2)?;
-    let client = site.client()?;
+    let client = cluster.client()?;
     let started_at = Instant::now();
-    fill(&client, (mebibytes << 20) / VALUE).await?;
+    fill(&client, (mebibytes << 20) / VALUE_BYTES).await?;
     println!(
         "filled with {mebibytes} MiB in {:.1?}",
         started_at.elapsed()
@@ -157,41 +157,43 @@ async fn drive(mebibytes: usize) -> Result<(), Box<dyn Error>> {
     let load = Load::start(&client).await?;
     // Nodes 1 and 2 may still be storing the initial state.
     tokio::time::sleep(Duration::from_secs(10)).await;
-    load.take();
+    load.take_summary();
     tokio::time::sleep(Duration::from_secs(10)).await;
-    println!("before  {}", load.take());
-    println!("memory of nodes 1, 2: {}", nodes.memory());
+    println!("before  {}", load.take_summary());
+    println!("memory of nodes 1, 2: {}", nodes.peak_memory());
     let started_at = Instant::now();
     nodes.start(3)?;
-    let mut arrived = None;
+    let mut snapshot_arrival_time = None;
     loop {
         tokio::time::sleep(Duration::from_millis(50)).await;
-        let Ok(text) = client.inspect(NodeId(3), TIMEOUT).await else {
+        let Ok(node_status) = client.inspect(NodeId(3), TIMEOUT).await else {
             continue;
         };
-        if number(&text, "received") > Some(0) {
-            arrived.get_or_insert(started_at.elapsed());
+        if status_field(&node_status, "received") > Some(0) {
+            snapshot_arrival_time.get_or_insert(started_at.elapsed());
         }
-        let leader = client.inspect(NodeId(1), TIMEOUT).await?;
-        if let Some(node_applied) = number(&text, "applied")
-            && let Some(leader) = number(&leader, "applied")
-            && node_applied + NEAR > leader
+        let leader_status = client.inspect(NodeId(1), TIMEOUT).await?;
+        if let Some(node_applied) = status_field(&node_status, "applied")
+            && let Some(leader_applied) = status_field(&leader_status, "applied")
+            && node_applied + CAUGHT_UP_LAG > leader_applied
         {
             break;
         }
     }
     let elapsed = started_at.elapsed();
-    println!("during  {}", load.take());
-    match arrived {
-        Some(arrived) => print!("node 3 has the snapshot after {arrived:.1?}"),
+    println!("during  {}", load.take_summary());
+    match snapshot_arrival_time {
+        Some(snapshot_arrival_time) => {
+            print!("node 3 has the snapshot after {snapshot_arrival_time:.1?}")
+        }
         None => print!("node 3 got no snapshot"),
     }
     println!(", and caught up after {elapsed:.1?}");
     tokio::time::sleep(Duration::from_secs(5)).await;
-    println!("after   {}", load.take());
-    println!("memory of nodes 1, 2, 3: {}", nodes.memory());
-    let leader = client.inspect(NodeId(1), TIMEOUT).await?;
-    let term = leader
+    println!("after   {}", load.take_summary());
+    println!("memory of nodes 1, 2, 3: {}", nodes.peak_memory());
+    let leader_status = client.inspect(NodeId(1), TIMEOUT).await?;
+    let term = leader_status
         .split("term: ")
         .nth(1)
         .and_then(|rest| rest.split(',').next());
@@ -201,20 +203,20 @@ async fn drive(mebibytes: usize) -> Result<(), Box<dyn Error>> {
 }
 
 /// Returns the named field of a node's status.
-fn number(status: &str, name: &str) -> Option<u64> {
-    let (_, after) = status.split_once(&format!("\"{name}\":"))?;
-    let digits = after.split(|c: char| !c.is_ascii_digit()).next()?;
+fn status_field(status: &str, name: &str) -> Option<u64> {
+    let (_, rest) = status.split_once(&format!("\"{name}\":"))?;
+    let digits = rest.split(|c: char| !c.is_ascii_digit()).next()?;
     digits.parse().ok()
 }
 
-async fn fill(client: &Client, count: usize) -> Result<(), Box<dyn Error>> {
+async fn fill(client: &Client, value_count: usize) -> Result<(), Box<dyn Error>> {
     let mut tasks = Vec::new();
-    for part in 0..8 {
+    for task_index in 0..8 {
         let mut session = client.session(TIMEOUT).await?;
         tasks.push(tokio::spawn(async move {
-            for number in (part..count).step_by(8) {
-                let mut value = vec![number as u8; VALUE];
-                value[..4].copy_from_slice(&(number as u32).to_le_bytes());
+            for key in (task_index..value_count).step_by(8) {
+                let mut value = vec![key as u8; VALUE_BYTES];
+                value[..4].copy_from_slice(&(key as u32).to_le_bytes());
                 session
                     .call(value)
                     .await
@@ -231,28 +233,32 @@ async fn fill(client: &Client, count: usize) -> Result<(), Box<dyn Error>> {
 
 /// Clients that write continuously, and the latencies of their calls.
 struct Load {
-    waited: Arc<Mutex<Vec<Duration>>>,
-    stopping: Arc<AtomicBool>,
+    latencies: Arc<Mutex<Vec<Duration>>>,
+    is_stopping: Arc<AtomicBool>,
 }
 
 impl Load {
     async fn start(client: &Client) -> Result<Self, Box<dyn Error>> {
         let load = Self {
-            waited: Arc::default(),
-            stopping: Arc::default(),
+            latencies: Arc::default(),
+            is_stopping: Arc::default(),
         };
-        for number in 0..CLIENTS {
+        for client_index in 0..CLIENTS {
             let mut session = client.session(TIMEOUT).await?;
-            let (waited, stopping) = (Arc::clone(&load.waited), Arc::clone(&load.stopping));
+            let (latencies, is_stopping) =
+                (Arc::clone(&load.latencies), Arc::clone(&load.is_stopping));
             tokio::spawn(async move {
                 let mut body = vec![0; 256];
-                body[..4].copy_from_slice(&(u32::MAX - number).to_le_bytes());
-                while !stopping.load(Relaxed) {
+                body[..4].copy_from_slice(&(u32::MAX - client_index).to_le_bytes());
+                while !is_stopping.load(Relaxed) {
                     let started_at = Instant::now();
                     if let Err(error) = session.call(body.clone()).await {
                         eprintln!("a client's call: {error}");
                     }
-                    waited.lock().expect("no panic").push(started_at.elapsed());
+                    latencies
+                        .lock()
+                        .expect("no panic")
+                        .push(started_at.elapsed());
                 }
             });
         }
@@ -260,21 +266,22 @@ impl Load {
     }
 
     /// Returns the latency of the calls that completed since the previous call of this method.
-    fn take(&self) -> String {
-        let mut waited = std::mem::take(&mut *self.waited.lock().expect("no panic"));
-        waited.sort_unstable();
-        let Some(longest) = waited.last() else {
+    fn take_summary(&self) -> String {
+        let mut latencies = std::mem::take(&mut *self.latencies.lock().expect("no panic"));
+        latencies.sort_unstable();
+        let Some(longest) = latencies.last() else {
             return "no call has ended".into();
         };
-        let calls = waited.len();
-        let [p50, p99, p999] = [500, 990, 999].map(|share| waited[calls * share / 1000]);
+        let call_count = latencies.len();
+        let [p50, p99, p999] =
+            [500, 990, 999].map(|per_mille| latencies[call_count * per_mille / 1000]);
         format!(
-            "{calls} calls, p50 {p50:.1?}, p99 {p99:.1?}, p99.9 {p999:.1?}, longest {longest:.1?}"
+            "{call_count} calls, p50 {p50:.1?}, p99 {p99:.1?}, p99.9 {p999:.1?}, longest {longest:.1?}"
         )
     }
 
     fn stop(&self) {
-        self.stopping.store(true, Relaxed);
+        self.is_stopping.store(true, Relaxed);
     }
 }
 
@@ -285,14 +292,14 @@ mod tests {
     #[test]
     fn interval_without_completed_calls_has_no_latency() {
         let load = Load {
-            waited: Arc::default(),
-            stopping: Arc::default(),
+            latencies: Arc::default(),
+            is_stopping: Arc::default(),
         };
-        assert_eq!(load.take(), "no call has ended");
-        let call = Duration::from_millis(2);
-        load.waited.lock().expect("no panic").push(call);
+        assert_eq!(load.take_summary(), "no call has ended");
+        let latency = Duration::from_millis(2);
+        load.latencies.lock().expect("no panic").push(latency);
         assert_eq!(
-            load.take(),
+            load.take_summary(),
             "1 calls, p50 2.0ms, p99 2.0ms, p99.9 2.0ms, longest 2.0ms"
         );
     }

@@ -50,7 +50,7 @@ use tokio::{process, sync::Mutex, time::sleep};
 use tracing_appender::non_blocking::NonBlocking;
 
 /// The pause before a failed job or call is retried.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 type Failure = Box<dyn Error + Send + Sync>;
 /// Shell commands by number.
@@ -92,8 +92,10 @@ impl Application for Queue {
     }
 
     fn read(&self, count: usize) -> Jobs {
-        let first = self.waiting.iter().take(count);
-        first.map(|(number, job)| (*number, job.clone())).collect()
+        let oldest_jobs = self.waiting.iter().take(count);
+        oldest_jobs
+            .map(|(number, job)| (*number, job.clone()))
+            .collect()
     }
 }
 
@@ -119,7 +121,7 @@ where
     while let Err(error) = finish(&Command::Finish(number)).await {
         let reason = net_quic::explain(&error);
         tracing::warn!("job {number} succeeded; retrying to record that: {reason}");
-        sleep(RETRY).await;
+        sleep(RETRY_DELAY).await;
     }
     // `println!` would panic if the terminal is closed, and block a thread of the node if the
     // output is not read.
@@ -132,7 +134,7 @@ struct Worker {
     queue: TypedClient<Queue>,
     watch: ReplicaWatch,
     /// Held while a job runs, which may be longer than the leadership that started it.
-    running: Arc<Mutex<()>>,
+    job_lock: Arc<Mutex<()>>,
 }
 
 impl Worker {
@@ -141,24 +143,27 @@ impl Worker {
         loop {
             if let Err(error) = self.run_next(epoch).await {
                 tracing::warn!("{}", net_quic::explain(&*error));
-                sleep(RETRY).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }
 
     /// Runs the next job. If there is none, waits until there may be one.
     async fn run_next(&self, epoch: Epoch) -> Result<(), Failure> {
-        let running = Arc::clone(&self.running).lock_owned().await;
+        let job_guard = Arc::clone(&self.job_lock).lock_owned().await;
         // Read before the query: a job that the reply lacks is in a later entry.
-        let seen = self.watch.progress().applied;
+        let applied_before_read = self.watch.progress().applied;
         let Some(job) = self.queue.read(&1).await?.pop_first() else {
-            let applied = self.watch.wait_until_applied(seen.next()).await;
+            let applied = self
+                .watch
+                .wait_until_applied(applied_before_read.next())
+                .await;
             return applied.map(drop).ok_or("the node has stopped".into());
         };
         // Spawn the job, so that cancellation leaves it neither half done nor unreported.
         let queue = self.queue.clone();
         let job = tokio::spawn(async move {
-            let _running = running;
+            let _job_guard = job_guard;
             run_job(job, epoch, |finish| queue.call(finish)).await
         });
         job.await?
@@ -169,9 +174,9 @@ const USAGE: &str =
     "usage: job_queue DIR ADDRESS,… run NODE | add JOB | drop NUMBER | list COUNT | raise";
 
 async fn run(stderr: NonBlocking) -> Result<(), Failure> {
-    let words: Vec<String> = env::args().skip(1).collect();
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let [dir, addresses, command @ ..] = &words[..] else {
+    let args: Vec<String> = env::args().skip(1).collect();
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let [dir, addresses, command @ ..] = &args[..] else {
         return Err(USAGE.into());
     };
     if !matches!(command, ["run" | "add" | "drop" | "list", _] | ["raise"]) {
@@ -190,12 +195,12 @@ async fn run(stderr: NonBlocking) -> Result<(), Failure> {
             let worker = Worker {
                 queue,
                 watch: node.watch().clone(),
-                running: Arc::default(),
+                job_lock: Arc::default(),
             };
             // Not spawned: if the worker panics, the process exits and another node takes over.
-            let leading = node.while_leading(|epoch| worker.lead(epoch));
-            let (exited, ()) = tokio::join!(node.wait(), leading);
-            return Ok(exited?);
+            let leader_task = node.while_leading(|epoch| worker.lead(epoch));
+            let (node_result, ()) = tokio::join!(node.wait(), leader_task);
+            return Ok(node_result?);
         }
         ["add", job] => queue.call(&Command::Add(job.to_string())).await?,
         ["drop", number] => queue.call(&Command::Finish(number.parse()?)).await?,
@@ -203,8 +208,8 @@ async fn run(stderr: NonBlocking) -> Result<(), Failure> {
         _ => {
             // The offset grows at each restore by more than the number of jobs added in between,
             // provided that less than one job is added per millisecond.
-            let amount = UNIX_EPOCH.elapsed()?.as_millis() as u64;
-            queue.call(&Command::Raise(amount)).await?
+            let offset = UNIX_EPOCH.elapsed()?.as_millis() as u64;
+            queue.call(&Command::Raise(offset)).await?
         }
     };
     for (number, job) in jobs {
@@ -234,10 +239,13 @@ mod tests {
     /// As on a full disk, the leader serves queries, but commands fail.
     #[tokio::test(start_paused = true)]
     async fn a_job_runs_once_although_recording_its_success_fails() {
-        let temp = tempfile::NamedTempFile::new().unwrap();
-        let runs = temp.path();
+        let temp_file = tempfile::NamedTempFile::new().unwrap();
+        let runs_file = temp_file.path();
         let mut queue = Queue::default();
-        queue.apply(Command::Add(format!("echo $JOB >> {}", runs.display())));
+        queue.apply(Command::Add(format!(
+            "echo $JOB >> {}",
+            runs_file.display()
+        )));
         let job = queue.read(1).pop_first().unwrap();
         let queue = RefCell::new(queue);
         let failures = [SessionError::Unknown, SessionError::Refused(Refusal::Busy)];
@@ -251,7 +259,7 @@ mod tests {
         };
         run_job(job, Epoch::of_term(1), finish).await.unwrap();
         assert_eq!(queue.borrow().read(1), Jobs::new());
-        assert_eq!(fs::read_to_string(runs).unwrap(), "1\n");
+        assert_eq!(fs::read_to_string(runs_file).unwrap(), "1\n");
         assert_eq!(failures.borrow().len(), 0);
     }
 }

@@ -15,19 +15,19 @@ fn main() -> Result<(), NodeError> {
         cluster.insert(id, (node, Vec::new()));
     }
     run(&mut cluster, &mut now)?;
-    let first = propose(&mut cluster, Token(1), "hello");
+    let first_leader = propose(&mut cluster, Token(1), "hello");
     run(&mut cluster, &mut now)?;
 
-    println!("node {first} crashes");
-    let (crashed, _) = cluster.remove(&first).expect("it is running");
-    let store = crashed.into_store();
+    println!("node {first_leader} crashes");
+    let (crashed_node, _) = cluster.remove(&first_leader).expect("it is running");
+    let store = crashed_node.into_store();
     run(&mut cluster, &mut now)?;
     propose(&mut cluster, Token(2), ", world");
     run(&mut cluster, &mut now)?;
 
-    println!("node {first} restarts");
-    let restarted = Node::open(first, store, Options::default())?;
-    cluster.insert(first, (restarted, Vec::new()));
+    println!("node {first_leader} restarts");
+    let restarted_node = Node::open(first_leader, store, Options::default())?;
+    cluster.insert(first_leader, (restarted_node, Vec::new()));
     run(&mut cluster, &mut now)?;
     for (id, (_, text)) in &cluster {
         println!("node {id} has \"{}\"", text.escape_ascii());

@@ -328,9 +328,9 @@ impl Algorithm for Raft {
         config: Config,
         boot: Boot,
         records: impl IntoIterator<Item = (Lsn, Record)>,
-        log_memory: usize,
+        log_memory_bytes: usize,
     ) -> Result<Self, RecoverError> {
-        let mut recovery = crate::recovery::Recovery::new(config, boot, log_memory);
+        let mut recovery = crate::recovery::Recovery::new(config, boot, log_memory_bytes);
         for (lsn, record) in records {
             recovery.replay(lsn, record)?;
         }
@@ -372,7 +372,10 @@ impl Algorithm for Raft {
         let Role::Leader(leader) = &self.role else {
             return None;
         };
-        let follower = leader.progress.iter().find(|p| p.has_lost_entries)?;
+        let follower = leader
+            .progress
+            .iter()
+            .find(|progress| progress.has_lost_entries)?;
         Some(alloc::format!(
             "node {} has lost entries that it had acknowledged, so it runs on an old copy of its \
              disk or the disk ignores syncs. It is sent them again, but may have lost votes too: \

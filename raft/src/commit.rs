@@ -19,8 +19,8 @@ fn quorum_index(
         if voter == node {
             own_index.0
         } else {
-            let follower = followers.iter().find(|p| p.peer == voter);
-            follower.map_or(0, |p| p.matched.0)
+            let follower = followers.iter().find(|progress| progress.peer == voter);
+            follower.map_or(0, |progress| progress.matched.0)
         }
     }))
 }

@@ -411,7 +411,8 @@ impl Raft {
         let (Role::PreCandidate { granted } | Role::Candidate { granted }) = &self.role else {
             return false;
         };
-        granted.contains(&self.config.node) && self.voters().is_quorum(|n| granted.contains(&n))
+        granted.contains(&self.config.node)
+            && self.voters().is_quorum(|node| granted.contains(&node))
     }
 
     pub(crate) fn on_durable(&mut self, lsn: Lsn, effects: &mut Effects<Self>) {
@@ -499,11 +500,11 @@ impl Raft {
         );
         // Append an entry of the new term, so that earlier entries can be committed
         // [Ongaro14 §6.4].
-        let place = Place {
+        let position = Place {
             kind: EntryKind::Noop,
             ..self.log.next_place(self.epoch())
         };
-        self.append_as_leader(Run::single(place, b""), effects);
+        self.append_as_leader(Run::single(position, b""), effects);
     }
 
     /// Quorum checks after which an idle leader writes a record, because only a write detects a
@@ -526,9 +527,9 @@ impl Raft {
         leader.pending_write = leader
             .pending_write
             .filter(|(record, _)| !record.is_durable());
-        if let Some((record, checks)) = &mut leader.pending_write {
-            *checks += 1;
-            if min_election_timeout * *checks >= *self.config.election_timeout.end() {
+        if let Some((record, pending_checks)) = &mut leader.pending_write {
+            *pending_checks += 1;
+            if min_election_timeout * *pending_checks >= *self.config.election_timeout.end() {
                 self.stalled_write = Some(*record);
                 self.wake_followers(now, effects);
                 return self.step_down(effects);
@@ -544,15 +545,15 @@ impl Raft {
             leader.pending_write.get_or_insert(pending_write);
             leader.idle_checks = 0;
         }
-        let responsive = leader
+        let responsive_peers = leader
             .progress
             .iter_mut()
-            .filter_map(|p| p.begin_check_period().then_some(p.peer));
-        let active_peers: Vec<NodeId> = responsive.collect();
+            .filter_map(|progress| progress.begin_check_period().then_some(progress.peer));
+        let active_peers: Vec<NodeId> = responsive_peers.collect();
         if !self.config.check_quorum
             || self
                 .voters()
-                .is_quorum(|n| n == node || active_peers.contains(&n))
+                .is_quorum(|voter| voter == node || active_peers.contains(&voter))
         {
             effects.set_timer(
                 Timer::CheckQuorum,
@@ -572,8 +573,8 @@ impl Raft {
         reason: Reason,
         effects: &mut Effects<Self>,
     ) {
-        let justification = Early::Authority(Lsn::ZERO);
-        effects.emit_early(Event::Rejected { token, reason }, justification);
+        let early_send_reason = Early::Authority(Lsn::ZERO);
+        effects.emit_early(Event::Rejected { token, reason }, early_send_reason);
     }
 
     /// Reports each change of leader to the application once.

@@ -116,16 +116,20 @@ impl RaftInvariants {
     /// If two logs have an entry with the same index and term, they are identical up to that entry.
     fn check_log_matching(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
         for (index, digest, previous_epoch) in entry_digests(run) {
-            let existing = *self
+            let known_entry = *self
                 .entries
                 .entry((index, run.epoch()))
                 .or_insert((digest, previous_epoch));
-            self.check(LOG_MATCHING, existing == (digest, previous_epoch), || {
-                format!(
-                    "node {node} wrote another entry at {index} of term {}",
-                    run.epoch()
-                )
-            })?;
+            self.check(
+                LOG_MATCHING,
+                known_entry == (digest, previous_epoch),
+                || {
+                    format!(
+                        "node {node} wrote another entry at {index} of term {}",
+                        run.epoch()
+                    )
+                },
+            )?;
         }
         let disk = self.disks.entry(node).or_default();
         disk.entries.split_off(&run.first());
@@ -139,8 +143,8 @@ impl RaftInvariants {
         let term = self.terms.get(&node).copied().unwrap_or(u64::MAX);
         for (index, digest, _) in entry_digests(run) {
             let delivered_entry = (run.epoch(), digest, term);
-            let existing = *self.committed.entry(index).or_insert(delivered_entry);
-            self.check(STATE_MACHINE_SAFETY, existing.1 == digest, || {
+            let first_delivery = *self.committed.entry(index).or_insert(delivered_entry);
+            self.check(STATE_MACHINE_SAFETY, first_delivery.1 == digest, || {
                 format!("node {node} delivered an entry at {index} that differs from an earlier delivery")
             })?;
         }
@@ -172,7 +176,11 @@ impl RaftInvariants {
     fn check_committed_by_quorum(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
         let index = state.commit;
         // Entries of earlier terms may have been committed by a leader with other voters.
-        let Some(epoch) = state.log.epoch(index).filter(|e| e.round() == state.term) else {
+        let Some(epoch) = state
+            .log
+            .epoch(index)
+            .filter(|entry_epoch| entry_epoch.round() == state.term)
+        else {
             return Ok(());
         };
         let is_durable_on = |voter| {
@@ -202,22 +210,25 @@ impl RaftInvariants {
         if previous_boot.is_none() || previous_boot == disk.checked_boot {
             return Ok(());
         }
-        let recovered_snapshot_index = state.members.snapshot().map_or(Index::ZERO, |m| m.index);
+        let recovered_snapshot_index = state
+            .members
+            .snapshot()
+            .map_or(Index::ZERO, |manifest| manifest.index);
         let is_found = |(index, epoch): (&Index, &Epoch)| {
             *index <= state.log.base() || state.log.epoch(*index) == Some(*epoch)
         };
         let is_recovered = disk.snapshot_index <= recovered_snapshot_index
             && disk.term <= state.term
             && disk.entries.iter().all(is_found);
-        let durable = (
+        let durable_summary = (
             disk.term,
             disk.snapshot_index,
             disk.entries.keys().next_back().copied(),
         );
         self.check(DURABLE_RECOVERED, is_recovered, || {
-            let (term, covered, last) = durable;
+            let (term, snapshot_index, last_index) = durable_summary;
             format!(
-                "node {node} starts without all that its disk holds: term {term}, a snapshot up to {covered}, entries up to {last:?}"
+                "node {node} starts without all that its disk holds: term {term}, a snapshot up to {snapshot_index}, entries up to {last_index:?}"
             )
         })
     }
@@ -239,10 +250,10 @@ impl RaftInvariants {
             if index > state.commit || is_guess {
                 continue;
             }
-            let committed = self.memberships.range(..=index).next_back();
-            let committed = committed.map(|(_, members)| members.clone());
-            self.check(SAME_MEMBERSHIP, committed.as_ref() == Some(members), || {
-                format!("node {node} has {members:?} at {index}, and the log has {committed:?}")
+            let committed_members = self.memberships.range(..=index).next_back();
+            let committed_members = committed_members.map(|(_, members)| members.clone());
+            self.check(SAME_MEMBERSHIP, committed_members.as_ref() == Some(members), || {
+                format!("node {node} has {members:?} at {index}, and the log has {committed_members:?}")
             })?;
         }
         Ok(())
@@ -338,9 +349,9 @@ impl Invariants<Raft> for RaftInvariants {
                 term,
                 vote: Some(vote),
             } => {
-                let existing = *self.votes.entry((node, *term)).or_insert(*vote);
-                self.check(ONE_VOTE, existing == *vote, || {
-                    format!("node {node} voted for {existing} and {vote} in term {term}")
+                let first_vote = *self.votes.entry((node, *term)).or_insert(*vote);
+                self.check(ONE_VOTE, first_vote == *vote, || {
+                    format!("node {node} voted for {first_vote} and {vote} in term {term}")
                 })
             }
             Record::Append { run } => {
@@ -387,7 +398,10 @@ impl Invariants<Raft> for RaftInvariants {
         self.check_recovered(node, state)?;
         self.check_same_membership(node, state)?;
         self.terms.insert(node, state.term);
-        let snapshot_index = state.members.snapshot().map_or(Index::ZERO, |m| m.index);
+        let snapshot_index = state
+            .members
+            .snapshot()
+            .map_or(Index::ZERO, |manifest| manifest.index);
         if state.members.newest().0 > snapshot_index {
             self.voter_count = None;
         }

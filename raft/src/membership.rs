@@ -101,13 +101,13 @@ impl MembershipHistory {
         index: Index,
         predicate: impl Fn(&Joint) -> bool,
     ) -> bool {
-        let newer = self
+        let newer_memberships = self
             .appended
             .iter()
             .filter(|(entry_index, _)| *entry_index > index);
-        let newer = newer.map(|(_, membership)| membership);
+        let newer_memberships = newer_memberships.map(|(_, membership)| membership);
         core::iter::once(self.as_of(index))
-            .chain(newer)
+            .chain(newer_memberships)
             .any(|membership| predicate(&joint_voters(membership)))
     }
 
@@ -193,22 +193,23 @@ impl Raft {
             });
         }
         let mut next_membership = newest.changed(changes, |node| self.is_caught_up(node))?;
-        let count_missing = |a: &[Member], b: &[Member]| {
-            a.iter()
-                .filter(|m| b.iter().all(|n| n.node != m.node))
+        let count_missing = |members: &[Member], other_members: &[Member]| {
+            members
+                .iter()
+                .filter(|member| other_members.iter().all(|other| other.node != member.node))
                 .count()
         };
-        let changed_voters = count_missing(&next_membership.voters, &newest.voters)
+        let changed_voter_count = count_missing(&next_membership.voters, &newest.voters)
             + count_missing(&newest.voters, &next_membership.voters);
         // If one voter is added or removed, any old and new majorities overlap [Ongaro14 §4.1]. A
         // larger change needs joint consensus [Ongaro14 §4.3].
-        if changed_voters > 1 {
+        if changed_voter_count > 1 {
             next_membership.outgoing.clone_from(&newest.voters);
         }
         // The new voters take effect on append. Without a responsive majority of them, the entry
         // would never commit, the leader would step down, and nodes without the entry could not be
         // elected.
-        if changed_voters > 0
+        if changed_voter_count > 0
             && !skips_checks
             && let Some(node) = self.lagging_voter_blocking_quorum(&next_membership)
         {
@@ -222,9 +223,9 @@ impl Raft {
         let Role::Leader(leader) = &self.role else {
             return None;
         };
-        let up_to_date = leader.progress.iter().filter(|p| p.keeps_up());
-        let up_to_date: Vec<NodeId> = up_to_date.map(|p| p.peer).collect();
-        let keeps_up = |node| node == self.config.node || up_to_date.contains(&node);
+        let up_to_date_peers = leader.progress.iter().filter(|p| p.keeps_up());
+        let up_to_date_peers: Vec<NodeId> = up_to_date_peers.map(|p| p.peer).collect();
+        let keeps_up = |node| node == self.config.node || up_to_date_peers.contains(&node);
         if joint_voters(next_membership).is_quorum(keeps_up) {
             return None;
         }
@@ -245,22 +246,22 @@ impl Raft {
         let Role::Leader(leader) = &self.role else {
             return false;
         };
-        let window = self.config.inflight_appends_max as u64;
-        leader.progress.iter().any(|p| {
-            p.peer == node
-                && p.is_responsive()
-                && p.matched > Index::ZERO
-                && p.matched >= self.members.newest().0
-                && p.matched.0.saturating_add(window) >= self.log.last().0
+        let window_entries = self.config.inflight_appends_max as u64;
+        leader.progress.iter().any(|progress| {
+            progress.peer == node
+                && progress.is_responsive()
+                && progress.matched > Index::ZERO
+                && progress.matched >= self.members.newest().0
+                && progress.matched.0.saturating_add(window_entries) >= self.log.last().0
         })
     }
 
     fn append_membership(&mut self, membership: &Membership, effects: &mut Effects<Self>) {
-        let place = Place {
+        let position = Place {
             kind: EntryKind::Membership,
             ..self.log.next_place(self.epoch())
         };
-        let run = Run::single(place, &membership.to_entry());
+        let run = Run::single(position, &membership.to_entry());
         self.on_membership_appended(&run, effects);
         self.append_as_leader(run, effects);
         self.sync_progress_with_members();

@@ -195,7 +195,7 @@ impl Protocol for Raft {
             },
             Input::Durable(lsn) => self.on_durable(lsn, effects),
             Input::Unreachable(node) => self.on_unreachable(now, node, effects),
-            Input::Reclaim(before) => self.on_reclaim(before, effects),
+            Input::Reclaim(before_lsn) => self.on_reclaim(before_lsn, effects),
         }
     }
 

@@ -184,8 +184,8 @@ impl Progress {
         if matched >= self.matched {
             *self.contradictions = Contradictions::default();
         }
-        let advanced = matched > self.matched;
-        if advanced {
+        let has_advanced = matched > self.matched;
+        if has_advanced {
             self.matched = matched;
             if let Some(snapshot_offer) = &mut self.snapshot_offer
                 && snapshot_offer.is_installed
@@ -203,7 +203,7 @@ impl Progress {
         match self.state {
             // Keep probing: this acknowledgement does not reveal the match point. A restarted node
             // sends one before it receives the probe.
-            ReplicationState::Probe(_) if !advanced => {}
+            ReplicationState::Probe(_) if !has_advanced => {}
             ReplicationState::Probe(_) => self.become_replicate(),
             ReplicationState::Snapshot(snapshot_index) if self.matched >= snapshot_index => {
                 self.become_replicate()
@@ -212,7 +212,7 @@ impl Progress {
                 self.next = self.next.max(self.matched.next())
             }
         }
-        advanced
+        has_advanced
     }
 
     fn become_replicate(&mut self) {
@@ -223,7 +223,7 @@ impl Progress {
         self.snapshot_offer = self
             .snapshot_offer
             .take()
-            .filter(|o| matched >= o.manifest.index);
+            .filter(|offer| matched >= offer.manifest.index);
         if let Some(snapshot_offer) = &mut self.snapshot_offer {
             (snapshot_offer.is_installed, snapshot_offer.stalled_rounds) = (true, 0);
         }
@@ -385,7 +385,10 @@ impl Progress {
         let acked_bytes = core::mem::take(&mut self.recently_acked_bytes);
         if self.next > commit {
             self.window_doublings = 0;
-            self.snapshot_offer = self.snapshot_offer.take().filter(|o| !o.is_installed);
+            self.snapshot_offer = self
+                .snapshot_offer
+                .take()
+                .filter(|offer| !offer.is_installed);
         } else if acked_bytes > 0
             && acked_bytes < CATCH_UP_RATE_MIN.max(2 * committed_bytes)
             && self.window_doublings < WINDOW_DOUBLINGS_MAX
@@ -414,7 +417,8 @@ impl Progress {
         self.clear_inflight();
         self.state = ReplicationState::Snapshot(manifest.index);
         let previous_offer = self.snapshot_offer.take();
-        let previous_offer = previous_offer.filter(|o| !o.is_installed && o.manifest == manifest);
+        let previous_offer =
+            previous_offer.filter(|offer| !offer.is_installed && offer.manifest == manifest);
         self.snapshot_offer = previous_offer.or(Some(SnapshotOffer {
             manifest,
             received_bytes: 0,
@@ -426,7 +430,10 @@ impl Progress {
 
     /// The offered snapshot that is not installed yet. The follower may have part of it.
     pub(crate) fn offered_snapshot(&self) -> Option<&Manifest> {
-        let snapshot_offer = self.snapshot_offer.as_ref().filter(|o| !o.is_installed);
+        let snapshot_offer = self
+            .snapshot_offer
+            .as_ref()
+            .filter(|offer| !offer.is_installed);
         snapshot_offer.map(|snapshot_offer| &*snapshot_offer.manifest)
     }
 
@@ -435,17 +442,17 @@ impl Progress {
     /// installed. `None` if it has no offered snapshot, or has made no progress for `max_stalled_rounds`
     /// rounds, or longer for a [large snapshot](RESTORE_BYTES_PER_PERIOD).
     pub(crate) fn needs_log_after(&self, max_stalled_rounds: u16) -> Option<(Index, u64)> {
-        let is_progressing = |o: &&SnapshotOffer| {
-            u64::from(o.stalled_rounds / max_stalled_rounds)
-                <= o.manifest.size / RESTORE_BYTES_PER_PERIOD
+        let is_progressing = |offer: &&SnapshotOffer| {
+            u64::from(offer.stalled_rounds / max_stalled_rounds)
+                <= offer.manifest.size / RESTORE_BYTES_PER_PERIOD
         };
         let snapshot_offer = self.snapshot_offer.as_ref().filter(is_progressing)?;
-        let last = if snapshot_offer.is_installed {
+        let last_index = if snapshot_offer.is_installed {
             self.matched
         } else {
             snapshot_offer.manifest.index
         };
-        Some((last, snapshot_offer.manifest.size))
+        Some((last_index, snapshot_offer.manifest.size))
     }
 
     /// Records that `bytes` bytes of a snapshot have arrived, which also shows that the follower is
@@ -602,14 +609,16 @@ mod tests {
     fn slow_link_causes_almost_no_retransmission() {
         let mut progress = straggler(10);
         (11..=26).for_each(|entry| progress.on_append_sent(Index(entry), 1 << 20));
-        let mut resent = Vec::new();
+        let mut resent_indexes = Vec::new();
         for round in 1..=200 {
             progress.tick(round);
-            resent.extend(progress.resend_entry.take());
+            resent_indexes.extend(progress.resend_entry.take());
             progress.acked_round = round;
         }
         assert_eq!(progress.next, Index(27));
-        assert!(resent.len() < 10 && resent.iter().all(|entry| *entry == Index(26)));
+        assert!(
+            resent_indexes.len() < 10 && resent_indexes.iter().all(|entry| *entry == Index(26))
+        );
     }
 
     #[test]

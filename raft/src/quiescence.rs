@@ -175,14 +175,20 @@ impl Raft {
         };
         let (quiescence, followers, skips_consent) =
             (leader.quiescence, &leader.progress, self.skips_consent());
-        let accepts = |p: &Progress| quiescence.counts(p.accepted_quiesce_round) || skips_consent;
-        let has_accepted = |node| followers.iter().any(|p| p.peer == node && accepts(p));
+        let accepts = |follower: &Progress| {
+            quiescence.counts(follower.accepted_quiesce_round) || skips_consent
+        };
+        let has_accepted = |node| {
+            followers
+                .iter()
+                .any(|follower| follower.peer == node && accepts(follower))
+        };
         let is_agreed = followers
             .iter()
-            .all(|p| accepts(p) || self.is_unresponsive(p))
+            .all(|follower| accepts(follower) || self.is_unresponsive(follower))
             && self
                 .voters()
-                .is_quorum(|n| n == self.config.node || has_accepted(n));
+                .is_quorum(|voter| voter == self.config.node || has_accepted(voter));
         if quiescence.is_resting() || !is_agreed || !self.is_idle() {
             return;
         }
@@ -287,11 +293,11 @@ impl Raft {
 
     /// How long after [`Timer::Quiet`] the election timer fires.
     pub(crate) fn election_delay(&self) -> RangeInclusive<Duration> {
-        let range = &self.config.election_timeout;
+        let timeout_range = &self.config.election_timeout;
         if self.quiesced_round.is_some() {
             CHECK
         } else {
-            Duration::ZERO..=(*range.end() - *range.start())
+            Duration::ZERO..=(*timeout_range.end() - *timeout_range.start())
         }
     }
 
@@ -348,7 +354,7 @@ impl Raft {
             return;
         }
         let (node, term, commit) = (self.config.node, self.term, self.commit);
-        let justification = Early::Authority(self.term_record_lsn());
+        let early_send_reason = Early::Authority(self.term_record_lsn());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -356,12 +362,20 @@ impl Raft {
             return;
         }
         let progress = &mut leader.progress;
-        let Some(lost_follower) = progress.iter_mut().find(|p| p.peer == lost_peer) else {
+        let Some(lost_follower) = progress
+            .iter_mut()
+            .find(|follower| follower.peer == lost_peer)
+        else {
             return;
         };
         lost_follower.mark_unreachable();
         let lost_peer = lost_follower.peer;
-        let is_alive = |n| n == node || progress.iter().any(|p| p.peer == n && p.active);
+        let is_alive = |voter| {
+            voter == node
+                || progress
+                    .iter()
+                    .any(|follower| follower.peer == voter && follower.active)
+        };
         if !self.members.voters().is_quorum(is_alive) {
             if self.wake_leader(effects) {
                 self.on_heartbeat_due(now, effects);
@@ -374,6 +388,6 @@ impl Raft {
             commit,
             round,
         };
-        effects.send_early(lost_peer, heartbeat, justification);
+        effects.send_early(lost_peer, heartbeat, early_send_reason);
     }
 }

@@ -204,8 +204,8 @@ impl Raft {
             && let Some(lease_start) = leader.reads.lease_start
             && now < lease_start + min_election_timeout * u32::from(percent) / 100
         {
-            let justification = Early::LeaseHolds;
-            return self.complete_read(origin, commit, justification, effects);
+            let early_send_reason = Early::LeaseHolds;
+            return self.complete_read(origin, commit, early_send_reason, effects);
         }
         if planted!(self.config, AnswersUnconfirmed) && matches!(origin, ReadOrigin::Peer(..)) {
             return self.complete_read(origin, commit, Early::QuorumHolds, effects);
@@ -306,12 +306,12 @@ impl Raft {
         &self,
         origin: ReadOrigin,
         index: Index,
-        justification: Early,
+        early_send_reason: Early,
         effects: &mut Effects<Self>,
     ) {
         match origin {
             ReadOrigin::Local(token) => {
-                effects.emit_early(Event::ReadReady { token, index }, justification)
+                effects.emit_early(Event::ReadReady { token, index }, early_send_reason)
             }
             ReadOrigin::Peer(node, boot, number) => {
                 let response = Message::ReadIndexed {
@@ -320,7 +320,7 @@ impl Raft {
                     number,
                     index,
                 };
-                effects.send_early(node, response, justification);
+                effects.send_early(node, response, early_send_reason);
             }
         }
     }
@@ -370,8 +370,8 @@ impl Raft {
     /// Sends one `ReadIndex` request for all reads of a batch.
     #[inline]
     pub(crate) fn forward_reads(&mut self, effects: &mut Effects<Self>) {
-        let newest = self.forwarded_reads.pending.back();
-        if newest.is_some_and(|(_, number)| number.is_none()) {
+        let newest_read = self.forwarded_reads.pending.back();
+        if newest_read.is_some_and(|(_, number)| number.is_none()) {
             self.forward_pending_reads(effects);
         }
     }

@@ -35,14 +35,14 @@ pub(crate) struct WalPositions {
 }
 
 impl WalPositions {
-    /// Notes that record `lsn` holds entries starting at `first`, replacing any earlier entries
+    /// Notes that record `lsn` holds entries starting at `first_index`, replacing any earlier entries
     /// from that index on.
     #[inline]
-    pub(crate) fn on_append(&mut self, lsn: Lsn, first: Index, bytes: usize) {
+    pub(crate) fn on_append(&mut self, lsn: Lsn, first_index: Index, bytes: usize) {
         while self
             .entry_marks
             .back()
-            .is_some_and(|(_, mark_index)| *mark_index >= first)
+            .is_some_and(|(_, mark_index)| *mark_index >= first_index)
         {
             self.entry_marks.pop_back();
         }
@@ -54,12 +54,12 @@ impl WalPositions {
                 let is_far = self.unmarked_bytes > MARK_INTERVAL_BYTES
                     || mark_lsn.0 + MARK_INTERVAL_RECORDS <= lsn.0;
                 // In a long log, additional marks would only displace the older ones.
-                mark_index.0 + MARK_INTERVAL_ENTRIES <= first.0
+                mark_index.0 + MARK_INTERVAL_ENTRIES <= first_index.0
                     || (is_far && self.entry_marks.len() < MARKS_MAX / 4)
             });
         if is_due {
             self.unmarked_bytes = bytes;
-            self.entry_marks.push_back((lsn, first));
+            self.entry_marks.push_back((lsn, first_index));
             if self.entry_marks.len() > MARKS_MAX {
                 self.entry_marks = self.entry_marks.iter().copied().step_by(2).collect();
             }
@@ -72,15 +72,15 @@ impl WalPositions {
         next_mark.map_or(Index(u64::MAX), |(_, first)| first.previous())
     }
 
-    /// Notes that a snapshot covers the entries up to `base`.
-    pub(crate) fn on_compact(&mut self, base: Index, last: Index) {
-        if base == last {
+    /// Notes that a snapshot covers the entries up to `base_index`.
+    pub(crate) fn on_compact(&mut self, base_index: Index, last_index: Index) {
+        if base_index == last_index {
             self.entry_marks.clear();
         }
         while self
             .entry_marks
             .get(1)
-            .is_some_and(|(_, next)| *next <= base.next())
+            .is_some_and(|(_, next_mark_index)| *next_mark_index <= base_index.next())
         {
             self.entry_marks.pop_front();
         }

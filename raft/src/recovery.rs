@@ -35,9 +35,9 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
-    pub(crate) fn new(config: Config, boot: Boot, log_memory: usize) -> Self {
+    pub(crate) fn new(config: Config, boot: Boot, log_memory_bytes: usize) -> Self {
         let mut log = Tail::default();
-        log.eviction().set_bytes_max(log_memory);
+        log.eviction().set_bytes_max(log_memory_bytes);
         let members = MembershipHistory::new(config.members.clone());
         Self {
             config,

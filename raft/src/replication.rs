@@ -97,64 +97,66 @@ impl Raft {
     #[inline]
     fn append_proposed(&mut self, effects: &mut Effects<Self>) {
         let epoch = self.epoch();
-        let justification = Early::Authority(self.term_record_lsn());
+        let early_send_reason = Early::Authority(self.term_record_lsn());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         if leader.pending_proposals.is_empty() {
             return;
         }
-        let place = self.log.next_place(epoch);
-        let mut first = place.first;
+        let position = self.log.next_place(epoch);
+        let mut first_index = position.first;
         let mut batch = Commands::default();
         for (token, commands) in leader.pending_proposals.drain(..) {
-            let count = commands.count() as u64;
+            let command_count = commands.count() as u64;
             if let Some(token) = token {
                 // This event only reports the assigned indexes, so it need not wait for the entries
                 // to be durable.
                 effects.emit_early(
                     Event::Appended {
                         token,
-                        first,
+                        first: first_index,
                         epoch,
                     },
-                    justification,
+                    early_send_reason,
                 );
             }
-            first = Index(first.0 + count);
+            first_index = Index(first_index.0 + command_count);
             batch.append(commands);
         }
-        self.append_as_leader(batch.place(place), effects);
+        self.append_as_leader(batch.place(position), effects);
     }
 
     /// Sends each follower its missing entries, within its flow control window.
     #[inline]
     fn replicate(&mut self, now: Time, effects: &mut Effects<Self>) {
         let (term, commit, last_index) = (self.term, self.commit, self.log.last());
-        let justification = Early::Authority(self.term_record_lsn());
+        let early_send_reason = Early::Authority(self.term_record_lsn());
         let parallel_write = self.config.parallel_write;
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let snapshots = (&self.members, self.log.base());
+        let history_and_base = (&self.members, self.log.base());
         for progress in &mut leader.progress {
             let mut sent_append = false;
-            if let Some(entry) = progress.resend_entry.take() {
+            if let Some(resend_index) = progress.resend_entry.take() {
                 // By log matching, if this entry matches then so do all earlier ones
                 // [Ongaro14 §3.5].
-                match self.log.read(entry, 1) {
+                match self.log.read(resend_index, 1) {
                     Some(run) => {
                         let message = Message::Append { term, run, commit };
-                        effects.send_early(progress.peer, message, justification);
+                        effects.send_early(progress.peer, message, early_send_reason);
                     }
                     // The entry is being read back.
-                    None if entry > self.log.base() => progress.resend_entry = Some(entry),
+                    None if resend_index > self.log.base() => {
+                        progress.resend_entry = Some(resend_index)
+                    }
                     None => {
                         crate::snapshot::send_snapshot(
-                            snapshots,
+                            history_and_base,
                             progress,
                             term,
-                            justification,
+                            early_send_reason,
                             effects,
                         );
                     }
@@ -167,18 +169,18 @@ impl Raft {
                 if !progress.has_room(self.config.inflight_appends_max, bytes_max) {
                     break;
                 }
-                let append_max = self.config.append_bytes_max.min(bytes_max);
+                let append_bytes_max = self.config.append_bytes_max.min(bytes_max);
                 if progress.next <= self.log.base() {
                     crate::snapshot::send_snapshot(
-                        snapshots,
+                        history_and_base,
                         progress,
                         term,
-                        justification,
+                        early_send_reason,
                         effects,
                     );
                     break;
                 }
-                let Some(run) = self.log.read(progress.next, append_max) else {
+                let Some(run) = self.log.read(progress.next, append_bytes_max) else {
                     // The entries are being read back, and another flush follows.
                     break;
                 };
@@ -186,7 +188,7 @@ impl Raft {
                 progress.on_append_sent(run.last(), run.payload_bytes());
                 let message = Message::Append { term, run, commit };
                 if parallel_write {
-                    effects.send_early(progress.peer, message, justification);
+                    effects.send_early(progress.peer, message, early_send_reason);
                 } else {
                     effects.send(progress.peer, message);
                 }
@@ -311,7 +313,7 @@ impl Raft {
         effects: &mut Effects<Self>,
     ) {
         let (term, commit, skips_consent) = (self.term, self.commit, self.skips_consent());
-        let justification = Early::Authority(self.term_record_lsn());
+        let early_send_reason = Early::Authority(self.term_record_lsn());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -333,7 +335,7 @@ impl Raft {
                     commit,
                     round,
                 },
-                justification,
+                early_send_reason,
             );
         }
     }
@@ -548,12 +550,12 @@ impl Raft {
         }
         // Never commit beyond the index verified against the current leader: later entries may be
         // from another leader.
-        let verified = if planted!(self.config, CommitsUnverified) {
+        let verified_index = if planted!(self.config, CommitsUnverified) {
             self.log.last()
         } else {
             self.verified_index
         };
-        let commit = self.leader_commit.min(verified);
+        let commit = self.leader_commit.min(verified_index);
         if commit > self.commit {
             self.commit = commit;
         }

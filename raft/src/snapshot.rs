@@ -27,7 +27,7 @@ pub(crate) fn send_snapshot(
     (members, base): (&MembershipHistory, Index),
     progress: &mut Progress,
     term: u64,
-    justification: Early,
+    early_send_reason: Early,
     effects: &mut Effects<Raft>,
 ) {
     let previous_offer = progress.offered_snapshot();
@@ -43,7 +43,7 @@ pub(crate) fn send_snapshot(
             term,
             manifest: manifest.clone(),
         };
-        effects.send_early(progress.peer, message, justification);
+        effects.send_early(progress.peer, message, early_send_reason);
     }
     effects.emit(Event::SendSnapshot {
         to: progress.peer,
@@ -59,7 +59,8 @@ impl Raft {
         effects: &mut Effects<Self>,
     ) {
         let newest_snapshot = self.members.snapshot();
-        let is_newer = manifest.index > newest_snapshot.map_or(Index::ZERO, |m| m.index)
+        let is_newer = manifest.index
+            > newest_snapshot.map_or(Index::ZERO, |snapshot| snapshot.index)
             || newest_snapshot.is_some_and(|newest_snapshot| manifest.completes(newest_snapshot));
         if !is_newer || manifest.index > self.delivered_index {
             return;
@@ -96,17 +97,23 @@ impl Raft {
     /// Offers the new full snapshot to the followers for which there was only a checkpoint. Waiting
     /// for their next probe would let another checkpoint replace it first.
     fn send_awaited_snapshot(&mut self, effects: &mut Effects<Self>) {
-        let justification = Early::Authority(self.term_record_lsn());
+        let early_send_reason = Early::Authority(self.term_record_lsn());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         for progress in &mut leader.progress {
             if progress
                 .offered_snapshot()
-                .is_some_and(|m| m.id.is_checkpoint())
+                .is_some_and(|manifest| manifest.id.is_checkpoint())
             {
-                let snapshots = (&self.members, self.log.base());
-                send_snapshot(snapshots, progress, self.term, justification, effects);
+                let history_and_base = (&self.members, self.log.base());
+                send_snapshot(
+                    history_and_base,
+                    progress,
+                    self.term,
+                    early_send_reason,
+                    effects,
+                );
             }
         }
     }
@@ -152,24 +159,27 @@ impl Raft {
             followers.filter_map(|progress| progress.needs_log_after(max_stalled_rounds));
         // The log that is kept for a transfer has a bound. Once entries after the snapshot are gone,
         // the rest is of no use to its receiver.
-        let can_retain = |(last, size): &(Index, u64)| {
-            let size = usize::try_from(*size).unwrap_or(usize::MAX);
+        let can_retain = |(retain_after_index, snapshot_bytes): &(Index, u64)| {
+            let snapshot_bytes = usize::try_from(*snapshot_bytes).unwrap_or(usize::MAX);
             let bytes_max = self.config.keep_bytes.saturating_mul(4);
-            *last >= self.log.base()
-                && self.log.bytes() <= bytes_max.max(size).max(RETAINED_BYTES_MIN)
+            *retain_after_index >= self.log.base()
+                && self.log.bytes() <= bytes_max.max(snapshot_bytes).max(RETAINED_BYTES_MIN)
         };
         retention_requests
             .filter(can_retain)
-            .map(|(last, _)| last)
+            .map(|(retain_after_index, _)| retain_after_index)
             .fold(covered_index, Index::min)
     }
 
     /// Frees log space: compacts entries that a snapshot covers and that were retained only to
     /// spare lagging followers a snapshot transfer.
-    pub(crate) fn compact_through(&mut self, last: Index) {
-        let covered_index = self.members.snapshot().map_or(Index::ZERO, |m| m.index);
-        let compact_index =
-            self.limit_compaction_for_transfers(covered_index.min(last), RECLAIM_AFTER_ROUNDS);
+    pub(crate) fn compact_through(&mut self, last_index: Index) {
+        let covered_index = self
+            .members
+            .snapshot()
+            .map_or(Index::ZERO, |manifest| manifest.index);
+        let compact_index = self
+            .limit_compaction_for_transfers(covered_index.min(last_index), RECLAIM_AFTER_ROUNDS);
         if compact_index > self.log.base() {
             self.log.compact(compact_index);
             self.wal_positions

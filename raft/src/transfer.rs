@@ -22,8 +22,8 @@ pub(crate) struct LeadershipTransfer {
 
 /// The responsive voter with the highest match index.
 fn best_transfer_target<'a>(followers: &'a [Progress], voters: &Joint) -> Option<&'a Progress> {
-    let responsive = followers.iter().filter(|p| p.is_responsive());
-    responsive
+    let responsive_followers = followers.iter().filter(|p| p.is_responsive());
+    responsive_followers
         .filter(|p| voters.contains(p.peer))
         .max_by_key(|p| p.matched)
 }
@@ -70,11 +70,11 @@ impl Raft {
             && let Some(target) = best_transfer_target(&leader.progress, self.voters())
         {
             let (term, last) = (self.term, target.matched);
-            let justification = Early::Authority(self.term_record_lsn());
+            let early_send_reason = Early::Authority(self.term_record_lsn());
             effects.send_early(
                 target.peer,
                 Message::TimeoutNow { term, last },
-                justification,
+                early_send_reason,
             );
         }
     }
@@ -83,24 +83,24 @@ impl Raft {
     /// then on, so leases are void for the rest of this term.
     pub(crate) fn drive_transfer(&mut self, effects: &mut Effects<Self>) {
         let (term, last) = (self.term, self.log.last());
-        let justification = Early::Authority(self.term_record_lsn());
+        let early_send_reason = Early::Authority(self.term_record_lsn());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         let Some(transfer) = &mut leader.transfer else {
             return;
         };
-        let caught_up = leader
+        let is_caught_up = leader
             .progress
             .iter()
             .any(|p| p.peer == transfer.target && p.matched == last);
-        if caught_up && !transfer.is_target_notified {
+        if is_caught_up && !transfer.is_target_notified {
             transfer.is_target_notified = true;
             leader.reads.revoke_lease();
             effects.send_early(
                 transfer.target,
                 Message::TimeoutNow { term, last },
-                justification,
+                early_send_reason,
             );
         }
     }

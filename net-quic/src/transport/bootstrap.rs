@@ -168,16 +168,16 @@ impl Bootstrap {
 impl Shared {
     /// The reply to a peer that asks which disk this node has on record for it.
     pub(super) fn disk_query_reply(&self, peer: NodeId, group: GroupId) -> TransferMessage {
-        let first = match &*locked(&self.bootstrap.first_disks) {
+        let first_disk = match &*locked(&self.bootstrap.first_disks) {
             Some(first_disks) => first_disks.get(&peer).copied(),
             // This node forgets everything when it stops, so there is nothing to wait for.
             None => self.peer_table.find(peer).and_then(|peer| peer.disk()),
         };
-        let of_group = self.bootstrap.bootstrap_disk(group, peer);
+        let group_disk = self.bootstrap.bootstrap_disk(group, peer);
         let listed_disk = self.bootstrap.listed_disk(group, peer);
         TransferMessage::Disk {
-            first,
-            of_group,
+            first: first_disk,
+            of_group: group_disk,
             listed: listed_disk,
         }
     }

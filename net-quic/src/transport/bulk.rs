@@ -378,13 +378,13 @@ async fn read_progress(
 /// that data stalled by a slow link or disk does not starve heartbeats.
 pub(crate) fn allow_transfer_streams(connection: &Connection, limits: &Limits) {
     // One more for the stream of the hellos.
-    let streams = 1 + STREAMS_MAX;
+    let stream_count = 1 + STREAMS_MAX;
     // The streams of the log and bulk classes can stall too.
-    let window_bytes = u64::from(streams + 2) * u64::from(limits.stream_receive_window);
+    let window_bytes = u64::from(stream_count + 2) * u64::from(limits.stream_receive_window);
     let window = VarInt::from_u64(u64::from(limits.receive_window) + window_bytes);
     connection.set_receive_window(window.unwrap_or(VarInt::MAX));
     connection.set_send_window(limits.send_window.saturating_add(window_bytes));
-    connection.set_max_concurrent_bi_streams(streams.into());
+    connection.set_max_concurrent_bi_streams(stream_count.into());
 }
 
 #[cfg(test)]

@@ -120,15 +120,15 @@ fn describe_conflicts(
     remote: &SettingValues,
     node: NodeId,
 ) -> Option<String> {
-    let differing = local.iter().filter_map(|(name, local_value)| {
+    let descriptions = local.iter().filter_map(|(name, local_value)| {
         let (name, remote_value) = conflicting_setting(name, local_value, remote)?;
         let remote_value = remote_value.escape_debug();
         Some(format!(
             "the setting `{name}` is {local_value} on this node and {remote_value} on node {node}"
         ))
     });
-    let differing: Vec<_> = differing.collect();
-    (!differing.is_empty()).then(|| differing.join("; "))
+    let descriptions: Vec<_> = descriptions.collect();
+    (!descriptions.is_empty()).then(|| descriptions.join("; "))
 }
 
 impl State {
@@ -327,7 +327,8 @@ impl ClusterSettings {
         let differences = self.differences(Some(group));
         let difference = differences.values().next()?;
         let state = self.read();
-        let connected: BTreeSet<_> = state.remotes.values().map(|remote| remote.node).collect();
-        (2 * differences.len() > connected.len()).then(|| difference.clone())
+        let connected_nodes: BTreeSet<_> =
+            state.remotes.values().map(|remote| remote.node).collect();
+        (2 * differences.len() > connected_nodes.len()).then(|| difference.clone())
     }
 }

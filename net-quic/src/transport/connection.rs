@@ -42,12 +42,12 @@ pub(crate) async fn run(
     let growth = &shared.bootstrap.growth;
     growth.observe(GroupId(0), established.hello.claim().standing.listed_at());
     let peer = shared.get_or_create_peer(node);
-    let attached = async {
+    let attach_future = async {
         let position = lineage::run(shared, &connection, &peer, &mut established).await?;
         let epochs = attach(shared, &connection, &peer, &established, is_dialer).await?;
         Ok::<_, CloseReason>((epochs, position))
     };
-    match attached.await {
+    match attach_future.await {
         Ok((epochs, position)) => {
             shared.stats.add(Counter::PeersConnected, 1);
             bulk::allow_transfer_streams(&connection, &shared.limits);
@@ -124,8 +124,8 @@ async fn attach(
     let lost_error = |error: String| CloseReason::new(Counter::PeersLost, error);
     let mut streams = Vec::with_capacity(CLASSES.len());
     for (class_index, class) in CLASSES.into_iter().enumerate() {
-        let open = timeout(shared.limits.handshake_deadline, connection.open_uni());
-        let open_result = open
+        let open_future = timeout(shared.limits.handshake_deadline, connection.open_uni());
+        let open_result = open_future
             .await
             .map_err(|_| lost_error("the node accepts no streams".into()))?;
         let mut stream = open_result.map_err(|error| lost_error(error.to_string()))?;
@@ -137,14 +137,14 @@ async fn attach(
     }
     let streams =
         <[_; 3]>::try_from(streams).map_err(|_| lost_error("three streams were opened".into()))?;
-    let adopted = peer.adopt_connection(
+    let adoption = peer.adopt_connection(
         connection,
         is_dialed_by_lower_id,
         established,
         streams,
         &shared.disk_policy(peer.node),
     );
-    let adopted = adopted.map_err(|rejection| {
+    let adoption = adoption.map_err(|rejection| {
         let counter = match rejection {
             ConnectionRejected::StaleBoot
             | ConnectionRejected::Superseded
@@ -159,10 +159,10 @@ async fn attach(
     shared.close_if_claim_outdated(connection, established);
     // Before any stream of the connection is read.
     shared.update_gate(peer);
-    for unfinished_frame in adopted.unfinished_frames {
+    for unfinished_frame in adoption.unfinished_frames {
         shared.spawn(unfinished_frame.write());
     }
-    if let Some((previous_connection, is_same_incarnation)) = adopted.previous {
+    if let Some((previous_connection, is_same_incarnation)) = adoption.previous {
         shared
             .stats
             .add(Counter::Duplicate, u64::from(is_same_incarnation));
@@ -176,7 +176,7 @@ async fn attach(
             previous_connection.close(CLOSED, b"replaced by a newer connection");
         });
     }
-    if adopted.has_restarted {
+    if adoption.has_restarted {
         // Quiescent groups rely on this report. Send it even if the loss was already reported:
         // messages sent since then were dropped, and so were the peer's first messages after its
         // restart.
@@ -191,7 +191,7 @@ async fn attach(
             peer_disks.insert(hello.node, hello.disk);
         });
     }
-    Ok(adopted.epochs)
+    Ok(adoption.epochs)
 }
 
 const fn class_byte(class: Class) -> u8 {
@@ -228,12 +228,12 @@ async fn serve(
         established.frames,
         shared.limits.frame_deadline,
     );
-    let revoked = shared.wait_until_revoked(connection);
-    tokio::pin!(expiry, revoked, exchange_task);
+    let revocation = shared.wait_until_revoked(connection);
+    tokio::pin!(expiry, revocation, exchange_task);
     loop {
         tokio::select! {
             close_reason = &mut expiry => return close_reason,
-            close_reason = &mut revoked => return close_reason,
+            close_reason = &mut revocation => return close_reason,
             close_reason = &mut exchange_task => return close_reason,
             stream = connection.accept_uni() => match stream {
                 Ok(stream) => {
@@ -266,16 +266,16 @@ async fn serve(
 /// Waits until the connection reaches its maximum age or the peer's certificate expires. The dialer
 /// normally replaces it earlier: see `dial`.
 async fn wait_for_expiry(shared: &Shared, not_after: SystemTime, is_dialer: bool) -> CloseReason {
-    let remaining = not_after.duration_since(platform::wall_clock());
-    let remaining = remaining.unwrap_or_default();
+    let remaining_validity = not_after.duration_since(platform::wall_clock());
+    let remaining_validity = remaining_validity.unwrap_or_default();
     let max_age = shared.limits.connection_age;
     // The dialer redials at a random time below the maximum age. Allow extra time for that.
     let max_age = match is_dialer {
         true => max_age.saturating_mul(2),
         false => max_age.saturating_add(max_age / 4),
     };
-    if remaining < max_age {
-        sleep(remaining).await;
+    if remaining_validity < max_age {
+        sleep(remaining_validity).await;
         return CloseReason::new(Counter::CertificateExpired, "the certificate has expired");
     }
     sleep(max_age).await;
@@ -336,15 +336,15 @@ async fn read_stream(
     let mut batch = Vec::new();
     loop {
         let mut group = None;
-        let mut bytes = 0;
-        let mut count = 0;
+        let mut received_bytes = 0;
+        let mut frame_count = 0;
         while let Some(frame) = frames.next()? {
             if let Some(announced_position) = lineage::position_in(&frame) {
                 position.fetch_max(announced_position, Relaxed);
                 continue;
             }
-            bytes += frame.len() + crate::transport::frame::PREFIX_BYTES;
-            count += 1;
+            received_bytes += frame.len() + crate::transport::frame::PREFIX_BYTES;
+            frame_count += 1;
             let (target_group, message) = split_frame(frame)?;
             if let Some(batch_group) = group.filter(|batch_group| *batch_group != target_group) {
                 deliver(shared, peer, source, batch_group, &mut batch).await?;
@@ -353,7 +353,9 @@ async fn read_stream(
             batch.push(message);
         }
         if let Some(group) = group {
-            shared.stats.record_received(class, count, bytes);
+            shared
+                .stats
+                .record_received(class, frame_count, received_bytes);
             deliver(shared, peer, source, group, &mut batch).await?;
         }
         if !frames.fill().await? {

@@ -109,10 +109,10 @@ pub(crate) async fn maintain_connection(shared: Arc<Shared>, peer: Arc<Peer>) {
             }
         }
         let changed = peer.changed.notified();
-        let wait = backoff.mul_f64(0.5 + 0.5 * shared.jitter());
+        let retry_delay = backoff.mul_f64(0.5 + 0.5 * shared.jitter());
         backoff = (backoff * 2).min(*shared.limits.backoff.end());
         tokio::select! {
-            () = sleep(wait) => {}
+            () = sleep(retry_delay) => {}
             () = wait_for_address_change(&peer, &hosts, changed) => backoff = backoff_min,
         }
     }
@@ -157,13 +157,13 @@ async fn wait_for_takeover(shared: &Shared, peer: &Peer) {
     }
 }
 
-/// The maximum age of a connection whose earlier certificate expires after `remaining`. It leaves the
+/// The maximum age of a connection whose earlier certificate expires after `remaining_validity`. It leaves the
 /// same margin for a replacement before the expiry as before the listener's age limit.
-fn age_max(age: Duration, remaining: Duration) -> Duration {
-    if remaining < REMAINING_VALIDITY_MIN {
-        return age;
+fn age_max(configured_age_max: Duration, remaining_validity: Duration) -> Duration {
+    if remaining_validity < REMAINING_VALIDITY_MIN {
+        return configured_age_max;
     }
-    age.min(remaining / 5 * 4)
+    configured_age_max.min(remaining_validity / 5 * 4)
 }
 
 /// Runs a connection. Returns true when it is due for replacement, and false when it is lost.
@@ -175,11 +175,11 @@ async fn run_until_replacement_due(
     own_expiry: SystemTime,
 ) -> bool {
     let earliest_expiry = own_expiry.min(established.name.not_after);
-    let remaining = earliest_expiry
+    let remaining_validity = earliest_expiry
         .duration_since(platform::wall_clock())
         .unwrap_or_default();
-    let age = age_max(shared.limits.connection_age, remaining);
-    let replace_at = deadline::from_now(age - (age / 4).mul_f64(shared.jitter()));
+    let max_age = age_max(shared.limits.connection_age, remaining_validity);
+    let replace_at = deadline::from_now(max_age - (max_age / 4).mul_f64(shared.jitter()));
     let (lost_tx, lost_rx) = oneshot::channel::<()>();
     let task_shared = Arc::clone(shared);
     shared.spawn(async move {
@@ -210,7 +210,7 @@ async fn dial(
         return Err(CloseReason::new(Counter::HandshakeFailed, reason));
     }
     addresses.sort_by_key(|address| Some(*address) != last_reached_address);
-    let name = dns_name(shared.hello.cluster, peer.node);
+    let server_name = dns_name(shared.hello.cluster, peer.node);
     let deadline = match is_long_attempt {
         true => shared.limits.handshake_deadline,
         false => shared.limits.handshake_deadline.min(ATTEMPT_TIMEOUT),
@@ -219,7 +219,7 @@ async fn dial(
         let handshake_failed = |reason: String| CloseReason::new(Counter::HandshakeFailed, reason);
         let connecting = shared
             .quinn
-            .connect_with(shared.dialer_config(), address, &name);
+            .connect_with(shared.dialer_config(), address, &server_name);
         let connecting = connecting.map_err(|error| handshake_failed(error.to_string()))?;
         let timeout_error = |_| CloseReason::new(Counter::HandshakeTimeout, "no handshake in time");
         let connected = timeout(deadline, connecting).await.map_err(timeout_error)?;

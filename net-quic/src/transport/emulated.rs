@@ -100,11 +100,11 @@ impl AsyncUdpSocket for EmulatedSocket {
         {
             return self.socket.try_send(transmit);
         }
-        let size = transmit
+        let segment_bytes = transmit
             .segment_size
             .unwrap_or(transmit.contents.len())
             .max(1);
-        for contents in transmit.contents.chunks(size) {
+        for contents in transmit.contents.chunks(segment_bytes) {
             self.send(
                 transmit,
                 contents,
@@ -274,10 +274,10 @@ impl DelayLine {
                     .unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
-            let remaining = first.due_at.saturating_duration_since(Instant::now());
-            if !remaining.is_zero() {
-                let waited = self.changed.wait_timeout(queue, remaining);
-                queue = waited.unwrap_or_else(PoisonError::into_inner).0;
+            let time_until_due = first.due_at.saturating_duration_since(Instant::now());
+            if !time_until_due.is_zero() {
+                let wait_result = self.changed.wait_timeout(queue, time_until_due);
+                queue = wait_result.unwrap_or_else(PoisonError::into_inner).0;
                 continue;
             }
             let Some(packet) = queue.packets.pop() else {

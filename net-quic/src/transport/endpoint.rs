@@ -201,16 +201,16 @@ impl Endpoint {
         &self,
         members: impl IntoIterator<Item = (NodeId, A)>,
     ) {
-        let mut configured = BTreeMap::<NodeId, Vec<HostAddress>>::new();
+        let mut addresses_by_node = BTreeMap::<NodeId, Vec<HostAddress>>::new();
         for (node, addresses) in members {
-            let reachable = addresses.into_iter().map(HostAddress::try_from);
-            configured
+            let dialable_addresses = addresses.into_iter().map(HostAddress::try_from);
+            addresses_by_node
                 .entry(node)
                 .or_default()
-                .extend(reachable.flatten());
+                .extend(dialable_addresses.flatten());
         }
         self.shared
-            .update_address_book(|book| book.set_configured(configured));
+            .update_address_book(|book| book.set_configured(addresses_by_node));
     }
 
     /// Replaces the resolver for host names.
@@ -289,21 +289,21 @@ impl Endpoint {
 
     /// Follows the membership of group 0 until its sender is dropped: dials new members and
     /// disconnects removed ones.
-    pub(crate) fn follow_membership(&self, mut group: watch::Receiver<Option<Arc<Group>>>) {
+    pub(crate) fn follow_membership(&self, mut membership_rx: watch::Receiver<Option<Arc<Group>>>) {
         self.bootstrap()
-            .follow_membership(GroupId::default(), group.clone());
+            .follow_membership(GroupId::default(), membership_rx.clone());
         let shared = Arc::clone(&self.shared);
         self.shared.spawn(async move {
             loop {
-                let membership = group.borrow_and_update().clone();
+                let membership = membership_rx.borrow_and_update().clone();
                 if let Some(membership) = membership {
                     shared.set_membership(&membership);
                     shared.update_address_book(|book| book.set_group_zero(membership));
                 }
-                let mut changed = timeout(REMOVAL_GRACE, group.changed()).await;
+                let mut changed = timeout(REMOVAL_GRACE, membership_rx.changed()).await;
                 if changed.is_err() {
                     shared.update_address_book(AddressBook::end_grace_period);
-                    changed = Ok(group.changed().await);
+                    changed = Ok(membership_rx.changed().await);
                 }
                 if !matches!(changed, Ok(Ok(()))) {
                     return;
@@ -319,17 +319,17 @@ impl Endpoint {
         disk: OwnDisk,
         mut rosters: Option<watch::Receiver<Arc<[Roster]>>>,
     ) {
-        let current = rosters
+        let current_rosters = rosters
             .as_mut()
             .map(|receiver| receiver.borrow_and_update().clone());
-        self.shared.set_own_disk(disk, current);
+        self.shared.set_own_disk(disk, current_rosters);
         let (shared, Some(mut rosters)) = (Arc::clone(&self.shared), rosters) else {
             return;
         };
         self.shared.spawn(async move {
             while rosters.changed().await.is_ok() {
-                let current = rosters.borrow_and_update().clone();
-                shared.set_rosters(current);
+                let current_rosters = rosters.borrow_and_update().clone();
+                shared.set_rosters(current_rosters);
             }
         });
     }
@@ -338,11 +338,12 @@ impl Endpoint {
     /// returns the disk with which a node bootstrapped the group, which the log does not record.
     pub(crate) fn follow_other_group(
         &self,
-        id: GroupId,
-        mut group: watch::Receiver<Option<Arc<Group>>>,
+        group_id: GroupId,
+        mut membership_rx: watch::Receiver<Option<Arc<Group>>>,
         initial_disk: Box<dyn Fn(NodeId) -> Option<DiskId> + Send + Sync>,
     ) {
-        self.bootstrap().follow_membership(id, group.clone());
+        self.bootstrap()
+            .follow_membership(group_id, membership_rx.clone());
         let shared = Arc::clone(&self.shared);
         let update_address_book = move |mut members: Vec<Member>| {
             let lacks_disk_id = |member: &&mut Member| member.disk == DiskId::default();
@@ -359,7 +360,7 @@ impl Endpoint {
             }
             let book = &shared.address_book;
             let mut book = book.lock().unwrap_or_else(PoisonError::into_inner);
-            let has_changed = book.set_other_group(id, members);
+            let has_changed = book.set_other_group(group_id, members);
             drop(book);
             // This recomputes everything that depends on the address book, so skip it for the
             // thousands of groups that add nothing.
@@ -375,7 +376,7 @@ impl Endpoint {
             };
             let mut previous_members = Vec::<Member>::new();
             loop {
-                let membership = group.borrow_and_update().clone();
+                let membership = membership_rx.borrow_and_update().clone();
                 let current_members = membership.as_deref().map(all_members);
                 let mut current_members = current_members.unwrap_or_default();
                 if membership.is_some_and(|membership| !membership.is_settled) {
@@ -397,11 +398,11 @@ impl Endpoint {
                         .chain(previous_members)
                         .collect(),
                 );
-                let changed = match timeout(REMOVAL_GRACE, group.changed()).await {
+                let changed = match timeout(REMOVAL_GRACE, membership_rx.changed()).await {
                     Ok(changed) => changed,
                     Err(_) => {
                         update_address_book(current_members.clone());
-                        group.changed().await
+                        membership_rx.changed().await
                     }
                 };
                 if changed.is_err() {
@@ -467,10 +468,10 @@ impl Endpoint {
         }
         let transfers = &shared.transfers_by_group;
         let mut transfers = transfers.write().unwrap_or_else(PoisonError::into_inner);
-        let removed = transfers.remove(&group);
+        let removed_transfers = transfers.remove(&group);
         drop(transfers);
-        if let Some(removed) = removed {
-            removed.stop_writing();
+        if let Some(removed_transfers) = removed_transfers {
+            removed_transfers.stop_writing();
         }
         let services = &shared.services_by_group;
         let mut services = services.write().unwrap_or_else(PoisonError::into_inner);
@@ -559,8 +560,8 @@ impl Endpoint {
         self.shared.closing.send_replace(true);
         let clients_disconnected = async {
             let mut closing = self.shared.closing.subscribe();
-            let clients = &self.shared.clients;
-            while clients.load(std::sync::atomic::Ordering::Acquire) > 0 {
+            let client_count = &self.shared.clients;
+            while client_count.load(std::sync::atomic::Ordering::Acquire) > 0 {
                 if closing.changed().await.is_err() {
                     return;
                 }
@@ -582,9 +583,10 @@ impl Endpoint {
         // Wait for pending writes, because the next owner of the directory may write the same
         // files.
         let writers = &self.shared.directory_writers;
-        let drained = timeout(FILE_WRITE_TIMEOUT, writers.acquire_many(DIRECTORY_WRITERS)).await;
+        let drain_result =
+            timeout(FILE_WRITE_TIMEOUT, writers.acquire_many(DIRECTORY_WRITERS)).await;
         writers.close();
-        if drained.is_err() {
+        if drain_result.is_err() {
             tracing::warn!(
                 "the node has stopped, but is still writing the file `founding`: its disk may hang"
             );

@@ -30,17 +30,17 @@ pub(crate) struct Flusher {
 impl Flusher {
     /// Schedules the marked queues for flushing and clears their marks.
     pub(crate) fn add(&self, batch: &mut [UnflushedPeer]) {
-        let mut scheduled = self
+        let mut scheduled_peers = self
             .unflushed_peers
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let was_empty = scheduled.is_empty();
+        let was_empty = scheduled_peers.is_empty();
         for (peer, queues) in batch {
             let queues = std::mem::take(queues);
             if queues == [false; 3] {
                 continue;
             }
-            match scheduled
+            match scheduled_peers
                 .iter_mut()
                 .find(|(scheduled_peer, _)| scheduled_peer.node == peer.node)
             {
@@ -49,11 +49,11 @@ impl Flusher {
                         *is_scheduled |= needs_flush;
                     }
                 }
-                None => scheduled.push((Arc::clone(peer), queues)),
+                None => scheduled_peers.push((Arc::clone(peer), queues)),
             }
         }
-        let should_wake = was_empty && !scheduled.is_empty();
-        drop(scheduled);
+        let should_wake = was_empty && !scheduled_peers.is_empty();
+        drop(scheduled_peers);
         if should_wake {
             self.wake.notify_one();
         }

@@ -122,13 +122,13 @@ impl FrameSplitter {
     }
 
     fn reserve(&mut self, frame_length: usize) {
-        let buffered = self.partial.len() + self.input.len();
+        let buffered_bytes = self.partial.len() + self.input.len();
         let (capacity, target_capacity) = (
             self.partial.capacity(),
-            frame_length.min(RESERVE_FACTOR * buffered),
+            frame_length.min(RESERVE_FACTOR * buffered_bytes),
         );
         // Reserve the full size as soon as that is allowed: a later reallocation would copy more.
-        if capacity < buffered.min(frame_length)
+        if capacity < buffered_bytes.min(frame_length)
             || (capacity < frame_length && target_capacity == frame_length)
         {
             self.partial
@@ -251,16 +251,16 @@ mod tests {
     fn frames_are_the_same_however_the_bytes_arrive() {
         let sent: [&[u8]; 4] = [b"a", b"two words", b"x", &[7; 300]];
         let bytes = stream_of(&sent);
-        for step in 1..=bytes.len() {
+        for chunk_bytes in 1..=bytes.len() {
             let mut splitter = FrameSplitter::new(300);
             let mut received = Vec::new();
-            for chunk in bytes.chunks(step) {
+            for chunk in bytes.chunks(chunk_bytes) {
                 splitter.add(Bytes::copy_from_slice(chunk));
                 while let Some(frame) = splitter.next().expect("well formed") {
                     received.push(frame.to_vec());
                 }
             }
-            assert_eq!(received, sent, "in steps of {step}");
+            assert_eq!(received, sent, "in steps of {chunk_bytes}");
             assert!(!splitter.has_partial_frame());
         }
     }
@@ -269,10 +269,10 @@ mod tests {
     /// none over the limit, and no more bytes than the input.
     #[test]
     fn any_bytes_are_cut_into_the_same_frames() {
-        let split_frames = |bytes: &[u8], step: usize| {
+        let split_frames = |bytes: &[u8], chunk_bytes: usize| {
             let mut splitter = FrameSplitter::new(40);
             let (mut frames, mut error) = (Vec::new(), None);
-            for chunk in bytes.chunks(step) {
+            for chunk in bytes.chunks(chunk_bytes) {
                 splitter.add(Bytes::copy_from_slice(chunk));
                 loop {
                     match splitter.next() {
@@ -288,23 +288,26 @@ mod tests {
             (frames, error)
         };
         let check = |bytes: &[u8]| {
-            let Some((step, bytes)) = bytes.split_first() else {
+            let Some((chunk_bytes, bytes)) = bytes.split_first() else {
                 return;
             };
             let unsplit = split_frames(bytes, bytes.len().max(1));
-            assert_eq!(split_frames(bytes, usize::from(*step).max(1)), unsplit);
+            assert_eq!(
+                split_frames(bytes, usize::from(*chunk_bytes).max(1)),
+                unsplit
+            );
             assert!(
                 unsplit
                     .0
                     .iter()
                     .all(|frame| (1..=40).contains(&frame.len()))
             );
-            let consumed: usize = unsplit
+            let consumed_bytes: usize = unsplit
                 .0
                 .iter()
                 .map(|frame| PREFIX_BYTES + frame.len())
                 .sum();
-            assert!(consumed <= bytes.len());
+            assert!(consumed_bytes <= bytes.len());
         };
         let corpus_dir = concat!(env!("CARGO_MANIFEST_DIR"), "/src/transport/__fuzz__/frames");
         consensus_core::fuzz::replay(corpus_dir, check);

@@ -133,8 +133,9 @@ async fn write_hello(send: &mut SendStream, own_hello: &Hello) -> Result<(), Clo
     if let Some(details) = &own_hello.details {
         push_frame(&details.encode());
     }
-    let lost = |error: quinn::WriteError| CloseReason::new(Counter::PeersLost, error.to_string());
-    send.write_all(&bytes).await.map_err(lost)
+    let lost_error =
+        |error: quinn::WriteError| CloseReason::new(Counter::PeersLost, error.to_string());
+    send.write_all(&bytes).await.map_err(lost_error)
 }
 
 async fn read_hello(frames: &mut FrameReader, deadline: Duration) -> Result<Hello, CloseReason> {
@@ -300,7 +301,7 @@ mod tests {
         let connecting = client.connect_with(config, address, &dns_name(cluster, node));
         let connecting = connecting.unwrap();
         let accepting = async { server.accept().await.unwrap().await };
-        let (dialler, connection) = tokio::try_join!(connecting, accepting).unwrap();
+        let (dialer_connection, connection) = tokio::try_join!(connecting, accepting).unwrap();
         let admit = || {
             let sent_frames = || connection.stats().frame_tx.stream;
             for _ in 0..50 {
@@ -312,16 +313,16 @@ mod tests {
             }
             Ok(sent_frames())
         };
-        let (name, ours, theirs) = (
+        let (name, listener_hello, dialer_hello) = (
             peer_name(&connection, &hello(node)),
             hello(node),
             hello(NodeId(0)),
         );
-        let (accepted, dialled) = tokio::join!(
-            run_as_listener(&connection, name.unwrap(), &ours, &limits, admit),
-            run_as_dialer(&dialler, &theirs, &limits, node),
+        let (listener_result, dialer_result) = tokio::join!(
+            run_as_listener(&connection, name.unwrap(), &listener_hello, &limits, admit),
+            run_as_dialer(&dialer_connection, &dialer_hello, &limits, node),
         );
-        assert_eq!(accepted.unwrap().1, 0);
-        dialled.unwrap();
+        assert_eq!(listener_result.unwrap().1, 0);
+        dialer_result.unwrap();
     }
 }

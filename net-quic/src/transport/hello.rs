@@ -164,8 +164,8 @@ impl Hello {
         }
         let (cluster, node) = (input.get_u128_le(), input.get_u16_le());
         let (disk, boot) = (input.get_u128_le(), input.get_u32_le());
-        let (oldest, newest) = (input.get_u8(), input.get_u8());
-        let is_readmitted = newest & READMITTED_FLAGS == READMITTED_FLAGS;
+        let (oldest_version, newest_version) = (input.get_u8(), input.get_u8());
+        let is_readmitted = newest_version & READMITTED_FLAGS == READMITTED_FLAGS;
         let mut flag_mask = if is_readmitted {
             READMITTED_FLAGS
         } else {
@@ -173,16 +173,16 @@ impl Hello {
         };
         // If even the oldest version is that high, the bit is not a flag. Reject the peer for its
         // version instead of waiting for a frame.
-        let has_details = newest & DETAILS_FLAG != 0 && oldest < DETAILS_FLAG;
+        let has_details = newest_version & DETAILS_FLAG != 0 && oldest_version < DETAILS_FLAG;
         flag_mask |= if has_details { DETAILS_FLAG } else { 0 };
         Some(Self {
             cluster: ClusterId(cluster),
             node: NodeId(node),
             disk: DiskId(disk),
             boot: Boot(boot),
-            versions: oldest..=newest & !flag_mask,
+            versions: oldest_version..=newest_version & !flag_mask,
             frame_bytes_max: input.get_u32_le(),
-            joined: newest & JOINED_FLAG != 0,
+            joined: newest_version & JOINED_FLAG != 0,
             listed_at: is_readmitted.then_some(Index::ZERO),
             details: has_details.then(ClaimDetails::default),
         })

@@ -124,7 +124,7 @@ impl FromStr for HostAddress {
         if let Ok(address) = text.parse::<SocketAddr>() {
             return Self::try_from(address);
         }
-        let malformed = || AddressError::Malformed(text.into());
+        let malformed_error = || AddressError::Malformed(text.into());
         if text.parse::<IpAddr>().is_ok() {
             return Err(AddressError::NoPort(text.into()));
         }
@@ -132,7 +132,7 @@ impl FromStr for HostAddress {
             .rsplit_once(':')
             .ok_or_else(|| AddressError::NoPort(text.into()))?;
         if !is_host_name(name) {
-            return Err(malformed());
+            return Err(malformed_error());
         }
         match port.parse() {
             Ok(port) if port > 0 => Ok(Self(Host::Name(name.to_ascii_lowercase().into(), port))),

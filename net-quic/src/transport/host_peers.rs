@@ -74,16 +74,16 @@ impl<M: Wire + Send + 'static> HostPeers<M> {
             }
             // Space frees up in bursts, so without this, groups that flush more often would always
             // take it first.
-            let mut eighths = match backlog.waiting_since.elapsed() >= OVERDUE_AFTER {
+            let mut fill_limit_eighths = match backlog.waiting_since.elapsed() >= OVERDUE_AFTER {
                 true => OVERDUE_EIGHTHS,
                 false => CONGESTED_EIGHTHS,
             };
             while let Some(message) = backlog
                 .messages
-                .pop_front_if(|_| !queue.is_fuller_than(eighths))
+                .pop_front_if(|_| !queue.is_fuller_than(fill_limit_eighths))
             {
                 peers.send(backlog.peer.node, message);
-                (backlog.waiting_since, eighths) = (Instant::now(), CONGESTED_EIGHTHS);
+                (backlog.waiting_since, fill_limit_eighths) = (Instant::now(), CONGESTED_EIGHTHS);
             }
             !backlog.messages.is_empty()
         });
@@ -248,19 +248,22 @@ mod tests {
     #[tokio::test]
     async fn queue_is_bounded_and_does_not_delay_short_messages_of_another_group() {
         let mut link = Link::new().await;
-        let sent = 2 * HELD_MESSAGES_MAX as u64;
-        (0..sent).for_each(|number| {
+        let sent_count = 2 * HELD_MESSAGES_MAX as u64;
+        (0..sent_count).for_each(|number| {
             link.groups[0]
                 .0
                 .send(NODE_2, message(number, 2 * SMALL_MESSAGE_BYTES))
         });
-        let queued = link.count(Counter::SentLog);
-        let dropped = link.count(Counter::DroppedFull);
-        assert_eq!(sent - queued - dropped, HELD_MESSAGES_MAX as u64);
+        let queued_count = link.count(Counter::SentLog);
+        let dropped_count = link.count(Counter::DroppedFull);
+        assert_eq!(
+            sent_count - queued_count - dropped_count,
+            HELD_MESSAGES_MAX as u64
+        );
         link.groups[1]
             .0
             .send(NODE_2, message(0, SMALL_MESSAGE_BYTES / 2));
-        assert_eq!(link.count(Counter::SentLog), queued + 1);
+        assert_eq!(link.count(Counter::SentLog), queued_count + 1);
     }
 
     #[tokio::test]
@@ -277,12 +280,12 @@ mod tests {
                 .0
                 .send(NODE_2, message(number, LARGE_MESSAGE_BYTES))
         });
-        let queued = link.count(Counter::SentLog);
+        let queued_count = link.count(Counter::SentLog);
         link.groups[1].0.drain_backlogs();
-        assert_eq!(link.count(Counter::SentLog), queued);
+        assert_eq!(link.count(Counter::SentLog), queued_count);
         tokio::time::advance(OVERDUE_AFTER).await;
         link.groups[1].0.drain_backlogs();
-        assert_eq!(link.count(Counter::SentLog), queued + 1);
+        assert_eq!(link.count(Counter::SentLog), queued_count + 1);
     }
 
     /// The next connection may lead to another incarnation or disk of the node.
@@ -294,7 +297,7 @@ mod tests {
                 .0
                 .send(NODE_2, message(number, LARGE_MESSAGE_BYTES))
         });
-        let queued = link.count(Counter::SentLog);
+        let queued_count = link.count(Counter::SentLog);
         let peer = link.groups[0].0.peers.peer(NODE_2).unwrap();
         peer.connection().unwrap().close(0_u32.into(), b"");
         until("they have reconnected", || {
@@ -305,8 +308,8 @@ mod tests {
             .0
             .send(NODE_2, message(20, LARGE_MESSAGE_BYTES));
         link.groups[0].0.flush();
-        assert_eq!(link.count(Counter::SentLog), queued + 1);
-        assert_eq!(link.count(Counter::DroppedUnreachable), 20 - queued);
-        assert!(queued < 20 && link.groups[0].0.backlogs.is_empty());
+        assert_eq!(link.count(Counter::SentLog), queued_count + 1);
+        assert_eq!(link.count(Counter::DroppedUnreachable), 20 - queued_count);
+        assert!(queued_count < 20 && link.groups[0].0.backlogs.is_empty());
     }
 }

@@ -214,14 +214,14 @@ impl LinkControl {
             return Some(Duration::ZERO);
         };
         rules.busy_until.retain(|_, until| *until > now);
-        let backlog = rules
+        let backlog_delay = rules
             .busy_until
             .get(&address)
             .map_or(Duration::ZERO, |until| *until - now);
-        if backlog > QUEUE_DELAY_MIN.max(2 * quality.delay) {
+        if backlog_delay > QUEUE_DELAY_MIN.max(2 * quality.delay) {
             return None;
         }
-        let wait = backlog + Duration::from_secs_f64(8.0 * bytes as f64 / bandwidth);
+        let wait = backlog_delay + Duration::from_secs_f64(8.0 * bytes as f64 / bandwidth);
         rules.busy_until.insert(address, now + wait);
         Some(wait)
     }
@@ -245,18 +245,18 @@ impl LinkControl {
 
 impl Rules {
     fn is_active(&self) -> bool {
-        let perfect = LinkQuality::default();
+        let perfect_quality = LinkQuality::default();
         self.is_deaf
             || self.is_mute
             || self.mtu.is_some()
             || !self.cut_out.is_empty()
             || !self.cut_in.is_empty()
-            || self.client_quality != perfect
-            || self.default_quality != perfect
+            || self.client_quality != perfect_quality
+            || self.default_quality != perfect_quality
             || self
                 .quality_by_node
                 .values()
-                .any(|quality| *quality != perfect)
+                .any(|quality| *quality != perfect_quality)
     }
 
     /// The quality of the link to a node, or to a client if `node` is `None`.
@@ -447,8 +447,11 @@ fn parse_bandwidth(text: &str) -> Result<f64, String> {
 }
 
 fn parse_fraction(text: &str) -> Result<f64, String> {
-    let invalid = || format!("`{text}` is not a percentage from 0% to 100%");
-    let number: f64 = text.trim_end_matches('%').parse().map_err(|_| invalid())?;
+    let invalid_error = || format!("`{text}` is not a percentage from 0% to 100%");
+    let number: f64 = text
+        .trim_end_matches('%')
+        .parse()
+        .map_err(|_| invalid_error())?;
     let fraction = if text.ends_with('%') {
         number / 100.0
     } else {
@@ -457,7 +460,7 @@ fn parse_fraction(text: &str) -> Result<f64, String> {
     if (0.0..=1.0).contains(&fraction) {
         Ok(fraction)
     } else {
-        Err(invalid())
+        Err(invalid_error())
     }
 }
 
@@ -465,7 +468,7 @@ fn parse_fraction(text: &str) -> Result<f64, String> {
 mod tests {
     use super::*;
 
-    fn links() -> (LinkControl, SocketAddr, SocketAddr) {
+    fn links_and_addresses() -> (LinkControl, SocketAddr, SocketAddr) {
         let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let link = LinkControl::new(7);
         link.set_members(SortedMap::from([
@@ -481,7 +484,7 @@ mod tests {
 
     #[test]
     fn isolation_spares_clients_and_healing_ends_it() {
-        let (link, node, client) = links();
+        let (link, node, client) = links_and_addresses();
         assert!(!link.is_active());
         link.command("isolate").unwrap();
         assert!(is_lost(&link, node) && !link.receives_from(node));
@@ -492,7 +495,7 @@ mod tests {
 
     #[test]
     fn a_cut_may_be_one_way() {
-        let (link, node, _) = links();
+        let (link, node, _) = links_and_addresses();
         link.command("cut 2 out").unwrap();
         assert!(is_lost(&link, node) && link.receives_from(node));
         link.command("heal 2").unwrap();
@@ -502,7 +505,7 @@ mod tests {
 
     #[test]
     fn healing_a_cut_leaves_the_delay() {
-        let (link, node, _) = links();
+        let (link, node, _) = links_and_addresses();
         link.command("delay 20ms±2ms").unwrap();
         link.command("isolate").unwrap();
         link.command("heal").unwrap();
@@ -515,7 +518,7 @@ mod tests {
     #[test]
     fn loss_is_drawn_at_its_rate_and_the_same_from_the_same_seed() {
         let count_lost = || {
-            let (link, node, _) = links();
+            let (link, node, _) = links_and_addresses();
             link.command("loss 10%").unwrap();
             (0..10_000).filter(|_| is_lost(&link, node)).count()
         };
@@ -534,7 +537,7 @@ mod tests {
 
     #[test]
     fn invalid_command_changes_nothing_and_is_named_in_the_error() {
-        let (link, node, _) = links();
+        let (link, node, _) = links_and_addresses();
         for command in [
             "",
             "cut",
@@ -560,7 +563,7 @@ mod tests {
 
     #[test]
     fn the_mtu_includes_the_headers() {
-        let (link, node, _) = links();
+        let (link, node, _) = links_and_addresses();
         link.command("mtu 1500").unwrap();
         assert!(link.is_active());
         let delays = [1472, 1473].map(|bytes| link.enqueue(node, bytes, Instant::now()));
@@ -569,7 +572,7 @@ mod tests {
 
     #[test]
     fn a_limited_link_spaces_packets_and_drops_those_beyond_its_queue() {
-        let (link, node, client) = links();
+        let (link, node, client) = links_and_addresses();
         link.command("bandwidth 12Mbit").unwrap();
         let (now, ms) = (Instant::now(), Duration::from_millis);
         let delays: Vec<_> = (0..100)

@@ -387,12 +387,12 @@ impl Peer {
         self.incarnation.store(incarnation_of(hello), Relaxed);
         self.version.store(established.version, Relaxed);
         self.frame_bytes_max.store(hello.frame_bytes_max, Relaxed);
-        let adopted = CurrentConnection {
+        let new_current = CurrentConnection {
             connection: connection.clone(),
             boot: hello.boot,
             is_dialed_by_lower_id,
         };
-        let previous = state.current.replace(adopted);
+        let previous = state.current.replace(new_current);
         let previous = previous.map(|old| (old.connection, is_same_disk && old.boot == hello.boot));
         let is_same_incarnation = previous
             .as_ref()
@@ -428,12 +428,12 @@ impl Peer {
         for (queue, epoch) in self.queues.iter().zip(epochs) {
             queue.detach(epoch);
         }
-        let id = connection.stable_id();
+        let connection_id = connection.stable_id();
         let current_id = state
             .current
             .as_ref()
             .map(|current| current.connection.stable_id());
-        if current_id != Some(id) {
+        if current_id != Some(connection_id) {
             return false;
         }
         state.current = None;

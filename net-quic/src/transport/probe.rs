@@ -33,22 +33,22 @@ pub(crate) async fn present_certificate(
     node: NodeId,
     address: SocketAddr,
 ) -> Verdict {
-    let name = dns_name(shared.hello.cluster, node);
-    let Ok(connecting) = shared.quinn.connect_with(config, address, &name) else {
+    let server_name = dns_name(shared.hello.cluster, node);
+    let Ok(connecting) = shared.quinn.connect_with(config, address, &server_name) else {
         return Verdict::Unknown;
     };
-    let closed = async {
+    let close_future = async {
         match connecting.await {
             Ok(connection) => connection.closed().await,
             Err(error) => error,
         }
     };
-    let closed = timeout(shared.limits.handshake_deadline, closed).await;
-    closed.map_or(Verdict::Unknown, |error| verdict_from_close(&error))
+    let close_result = timeout(shared.limits.handshake_deadline, close_future).await;
+    close_result.map_or(Verdict::Unknown, |error| verdict_from_close(&error))
 }
 
-fn verdict_from_close(closed: &ConnectionError) -> Verdict {
-    match closed {
+fn verdict_from_close(close_error: &ConnectionError) -> Verdict {
+    match close_error {
         ConnectionError::ApplicationClosed(close) if close.reason == REVOKED_REASON.as_bytes() => {
             Verdict::Rejected(REVOKED_REASON.to_owned())
         }

@@ -65,11 +65,11 @@ pub(crate) fn endpoint_config(identity: &Identity) -> quinn::EndpointConfig {
 
 /// At least three keep-alives per idle timeout, or packet loss would close idle connections.
 fn keep_alive_interval(limits: &Limits) -> Duration {
-    let configured = deadline::bounded(limits.keep_alive);
+    let configured_interval = deadline::bounded(limits.keep_alive);
     // QUIC counts in milliseconds, and zero disables the timeout.
     match limits.idle_timeout.as_millis() {
-        0 => configured,
-        _ => configured.min(limits.idle_timeout / 3),
+        0 => configured_interval,
+        _ => configured_interval.min(limits.idle_timeout / 3),
     }
 }
 
@@ -77,15 +77,15 @@ fn transport_config(limits: &Limits) -> Arc<TransportConfig> {
     let mut config = TransportConfig::default();
     let mut congestion = CubicConfig::default();
     congestion.initial_window(INITIAL_WINDOW_BYTES);
-    let mut discovery = MtuDiscoveryConfig::default();
-    discovery.upper_bound(DATAGRAM_BYTES_MAX);
-    let mut acknowledgements = AckFrequencyConfig::default();
-    acknowledgements
+    let mut mtu_discovery = MtuDiscoveryConfig::default();
+    mtu_discovery.upper_bound(DATAGRAM_BYTES_MAX);
+    let mut ack_frequency = AckFrequencyConfig::default();
+    ack_frequency
         .ack_eliciting_threshold(VarInt::from_u32(ACK_ELICITING_THRESHOLD))
         .max_ack_delay(Some(MAX_ACK_DELAY));
     config
-        .mtu_discovery_config(Some(discovery))
-        .ack_frequency_config(Some(acknowledgements))
+        .mtu_discovery_config(Some(mtu_discovery))
+        .ack_frequency_config(Some(ack_frequency))
         // The hello stream, which clients keep using, and one stream per message class.
         .max_concurrent_bidi_streams(VarInt::from_u32(1))
         .max_concurrent_uni_streams(VarInt::from_u32(3))
@@ -148,16 +148,16 @@ mod tests {
                 ..Limits::default()
             })
         };
-        let [second, long] = [1, 10].map(Duration::from_secs);
+        let [one_second, ten_seconds] = [1, 10].map(Duration::from_secs);
         assert_eq!(
             keep_alive_interval(&Limits::default()),
             Limits::default().keep_alive
         );
-        assert_eq!(effective_interval(second, long), second / 3);
-        assert_eq!(effective_interval(long, second), second);
+        assert_eq!(effective_interval(one_second, ten_seconds), one_second / 3);
+        assert_eq!(effective_interval(ten_seconds, one_second), one_second);
         assert_eq!(
-            effective_interval(Duration::ZERO, second),
-            second,
+            effective_interval(Duration::ZERO, one_second),
+            one_second,
             "it is never lost"
         );
     }
@@ -176,7 +176,7 @@ mod tests {
             .copy_from_slice(&derive_secret(&identity, b"consensus connection id 1").as_ref()[..8]);
         let mut id_generator =
             HashedConnectionIdGenerator::from_key(u64::from_le_bytes(connection_id_key));
-        let (now, mut resets) = (Instant::now(), 0);
+        let (now, mut reset_count) = (Instant::now(), 0);
         for port in 1..=4000 {
             let mut packet = vec![0x40];
             packet.extend_from_slice(&id_generator.generate_cid());
@@ -184,8 +184,8 @@ mod tests {
             let from = SocketAddr::from(([127, 0, 0, 1], port));
             let mut response = Vec::new();
             let event = node.handle(now, from, None, None, packet[..].into(), &mut response);
-            resets += u32::from(matches!(event, Some(DatagramEvent::Response(_))));
+            reset_count += u32::from(matches!(event, Some(DatagramEvent::Response(_))));
         }
-        assert_eq!(resets, 4000);
+        assert_eq!(reset_count, 4000);
     }
 }

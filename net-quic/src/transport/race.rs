@@ -16,17 +16,17 @@ pub(crate) async fn first_success<W, T, E, F: Future<Output = Result<T, E>>>(
     candidates: Vec<W>,
     attempt: impl Fn(W) -> F,
 ) -> Result<T, Vec<E>> {
-    let mut remaining = candidates.into_iter();
+    let mut untried_candidates = candidates.into_iter();
     let (mut in_flight, mut errors) = (FuturesUnordered::new(), Vec::new());
     loop {
-        in_flight.extend(remaining.next().map(&attempt));
+        in_flight.extend(untried_candidates.next().map(&attempt));
         tokio::select! {
             biased;
-            Some(ended) = in_flight.next() => match ended {
-                Ok(won) => return Ok(won),
+            Some(attempt_result) = in_flight.next() => match attempt_result {
+                Ok(value) => return Ok(value),
                 Err(error) => errors.push(error),
             },
-            () = sleep(HEAD_START), if remaining.len() > 0 => {}
+            () = sleep(HEAD_START), if untried_candidates.len() > 0 => {}
             else => return Err(errors),
         }
     }
@@ -54,9 +54,9 @@ mod tests {
 
     #[tokio::test]
     async fn every_error_is_reported_if_all_attempts_fail() {
-        let failed = first_success(vec![1, 2], async |candidate| Err::<(), _>(candidate));
-        assert_eq!(failed.await, Err(vec![1, 2]));
-        let failed = first_success(Vec::<()>::new(), async |_| Err::<(), _>(()));
-        assert_eq!(failed.await, Err(vec![]));
+        let race = first_success(vec![1, 2], async |candidate| Err::<(), _>(candidate));
+        assert_eq!(race.await, Err(vec![1, 2]));
+        let race = first_success(Vec::<()>::new(), async |_| Err::<(), _>(()));
+        assert_eq!(race.await, Err(vec![]));
     }
 }

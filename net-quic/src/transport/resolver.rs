@@ -240,16 +240,16 @@ mod tests {
 
     #[tokio::test]
     async fn a_name_is_resolved_again_and_keeps_its_addresses_when_that_fails() {
-        let (names, resolver) = (Arc::<HostNameCache>::default(), FixedResolver::default());
-        names.set_resolver(Arc::new(resolver.clone()));
+        let (cache, resolver) = (Arc::<HostNameCache>::default(), FixedResolver::default());
+        cache.set_resolver(Arc::new(resolver.clone()));
         let hosts = [
             "a:7".parse().unwrap(),
             loopback_address(9).try_into().unwrap(),
         ];
-        assert_eq!(names.resolve(&hosts).await, [loopback_address(9)]);
+        assert_eq!(cache.resolve(&hosts).await, [loopback_address(9)]);
         *resolver.0.lock().unwrap() = Some(vec![loopback_address(1), loopback_address(2)]);
         assert_eq!(
-            names.resolve(&hosts).await,
+            cache.resolve(&hosts).await,
             [
                 loopback_address(1),
                 loopback_address(2),
@@ -258,12 +258,12 @@ mod tests {
         );
         *resolver.0.lock().unwrap() = Some(vec![loopback_address(3)]);
         assert_eq!(
-            names.resolve(&hosts).await,
+            cache.resolve(&hosts).await,
             [loopback_address(3), loopback_address(9)]
         );
         *resolver.0.lock().unwrap() = None;
         assert_eq!(
-            names.resolve(&hosts).await,
+            cache.resolve(&hosts).await,
             [loopback_address(3), loopback_address(9)]
         );
     }
@@ -282,21 +282,21 @@ mod tests {
 
     #[tokio::test]
     async fn a_name_is_looked_up_again_after_its_resolver_has_panicked() {
-        let names = Arc::<HostNameCache>::default();
-        names.set_resolver(Arc::new(PanickingResolver::default()));
+        let cache = Arc::<HostNameCache>::default();
+        cache.set_resolver(Arc::new(PanickingResolver::default()));
         let hosts = ["a:7".parse().unwrap()];
-        let last_error = names.resolve_for_client(&hosts).await.unwrap_err();
+        let last_error = cache.resolve_for_client(&hosts).await.unwrap_err();
         assert!(last_error.contains("panicked"), "{last_error}");
         assert_eq!(
-            names.resolve_for_client(&hosts).await,
+            cache.resolve_for_client(&hosts).await,
             Ok(vec![loopback_address(1)])
         );
     }
 
     #[tokio::test]
     async fn the_systems_hosts_file_is_read() {
-        let names = Arc::<HostNameCache>::default();
-        let resolved = names.resolve(&["localhost:7".parse().unwrap()]).await;
+        let cache = Arc::<HostNameCache>::default();
+        let resolved = cache.resolve(&["localhost:7".parse().unwrap()]).await;
         assert!(!resolved.is_empty() && resolved.iter().all(|address| address.ip().is_loopback()));
     }
 }

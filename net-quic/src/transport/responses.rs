@@ -151,15 +151,15 @@ impl ResponseQueue {
         let max_bytes = self.frame_bytes_max.saturating_sub(PART_OVERHEAD_BYTES);
         let part = rest.split_to(rest.len().min(PART_BYTES.min(max_bytes).max(1)));
         self.large_response_bytes -= part.len();
-        let remaining = rest.len() as u64;
-        if remaining > 0 {
+        let remaining_bytes = rest.len() as u64;
+        if remaining_bytes > 0 {
             self.large_responses.push_back((id, rest));
         }
         let frame_start = self.buffer.len();
         self.buffer.extend_from_slice(&[0; PREFIX_BYTES]);
         ClientResponse::Part {
             id,
-            left: remaining,
+            left: remaining_bytes,
             bytes: part,
         }
         .encode(&mut self.buffer);
@@ -177,17 +177,17 @@ impl ResponseAssembler {
     pub(crate) fn add(
         &mut self,
         id: u64,
-        remaining: u64,
+        remaining_bytes: u64,
         bytes: &[u8],
     ) -> Result<Option<ClientResponse>, consensus_core::DecodeError> {
         let assembled = self.0.entry(id).or_default();
-        let received = (assembled.len() + bytes.len()) as u64;
-        if received.saturating_add(remaining) > RESPONSE_BYTES_MAX as u64 {
+        let received_bytes = (assembled.len() + bytes.len()) as u64;
+        if received_bytes.saturating_add(remaining_bytes) > RESPONSE_BYTES_MAX as u64 {
             let description = "a response in parts";
             return Err(consensus_core::DecodeError::OutOfRange { what: description });
         }
         assembled.extend_from_slice(bytes);
-        if remaining > 0 {
+        if remaining_bytes > 0 {
             return Ok(None);
         }
         let assembled = self.0.remove(&id).unwrap_or_default();

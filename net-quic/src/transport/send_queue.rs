@@ -74,14 +74,14 @@ impl PendingFrames {
         // The length is known only after encoding, so reserve the prefix and fill it in below.
         self.buffer.extend_from_slice(&[0; PREFIX_BYTES]);
         encode(&mut self.buffer, &mut splices);
-        let size = self.buffer.len() - frame_start;
-        let length = size - PREFIX_BYTES + splices.bytes();
+        let buffered_bytes = self.buffer.len() - frame_start;
+        let length = buffered_bytes - PREFIX_BYTES + splices.bytes();
         let Some(prefix) = u32::try_from(length).ok().filter(|_| length <= max_bytes) else {
             self.buffer.truncate(frame_start);
             return Err(length);
         };
         self.buffer[frame_start..frame_start + PREFIX_BYTES].copy_from_slice(&prefix.to_le_bytes());
-        self.frame_sizes.push_back(size);
+        self.frame_sizes.push_back(buffered_bytes);
         if splices.bytes() > 0 {
             self.payload_bytes += splices.bytes();
             self.payloads.extend(splices.into_payloads());
@@ -92,7 +92,7 @@ impl PendingFrames {
     /// Drops the oldest frames until the rest fit into `bytes_max`, but never the newest. Returns how
     /// many were dropped.
     fn trim(&mut self, bytes_max: usize) -> usize {
-        let mut dropped = 0;
+        let mut dropped_count = 0;
         while self.bytes() > bytes_max && self.frame_sizes.len() > 1 {
             self.start += self.frame_sizes.pop_front().unwrap_or(0);
             // A payload follows its frame's prefix, so one at `start` ends the dropped frame.
@@ -102,7 +102,7 @@ impl PendingFrames {
             {
                 self.payload_bytes -= payload.len();
             }
-            dropped += 1;
+            dropped_count += 1;
         }
         // Compact only after `bytes_max` bytes were dropped, so that the cost of the move is amortized.
         if self.start > bytes_max {
@@ -112,7 +112,7 @@ impl PendingFrames {
                 .iter_mut()
                 .for_each(|(offset, _)| *offset -= start);
         }
-        dropped
+        dropped_count
     }
 
     /// Moves all frames to `chunks`.
@@ -261,10 +261,10 @@ impl SendQueue {
         state.pending_frames.bytes() + state.current_batch.iter().map(Bytes::len).sum::<usize>()
     }
 
-    /// Whether the waiting frames exceed `eighths`/8 of the limit.
-    pub(crate) fn is_fuller_than(&self, eighths: usize) -> bool {
+    /// Whether the waiting frames exceed `eighths_of_limit`/8 of the limit.
+    pub(crate) fn is_fuller_than(&self, eighths_of_limit: usize) -> bool {
         let state = self.lock();
-        state.pending_frames.bytes() > state.bytes_max / 8 * eighths
+        state.pending_frames.bytes() > state.bytes_max / 8 * eighths_of_limit
     }
 
     /// The epoch of the current or most recent stream.
@@ -399,23 +399,23 @@ mod tests {
             .zip(frame_sizes)
             .map(|(fill, size)| Bytes::from(vec![fill; size]));
         let values: Vec<_> = values.collect();
-        for count in 1..=values.len() {
-            let (mut pending_frames, mut dropped) = (PendingFrames::default(), 0);
-            for value in &values[..count] {
+        for frame_count in 1..=values.len() {
+            let (mut pending_frames, mut dropped_count) = (PendingFrames::default(), 0);
+            for value in &values[..frame_count] {
                 let encode = |out: &mut _, splices: &mut _| value.put_spliced(out, splices);
                 assert!(
                     pending_frames.push(value.len(), encode).is_err(),
                     "it has a length"
                 );
                 pending_frames.push(usize::MAX, encode).unwrap();
-                dropped += pending_frames.trim(40_000);
+                dropped_count += pending_frames.trim(40_000);
             }
             let (bytes, mut chunks) = (pending_frames.bytes(), Vec::new());
             pending_frames.take(&mut chunks);
             assert!(bytes <= 40_000 && bytes == chunks.concat().len());
             let mut frames = FrameSplitter::new(u32::MAX);
             frames.add(chunks.concat().into());
-            for value in &values[dropped..count] {
+            for value in &values[dropped_count..frame_count] {
                 let mut frame = Decoder::new(frames.next().unwrap().unwrap());
                 assert_eq!(<Bytes as Field>::take(&mut frame).as_ref(), Ok(value));
             }
@@ -434,13 +434,13 @@ mod tests {
                 () = async { for _ in 0..9 { yield_now().await } } => false,
             }
         };
-        let replaced = async {
+        let replace_stream = async {
             // Simulates another thread filling the new stream between the two steps of `replace`.
             yield_now().await;
             queue.lock().epoch = 1;
             queue.drain_wakeup.notify_one();
         };
-        let (has_ended, ()) = tokio::join!(drain_exits(0), replaced);
+        let (has_ended, ()) = tokio::join!(drain_exits(0), replace_stream);
         assert!(has_ended);
         // Without a stream, the task exits as soon as it is woken.
         assert!(drain_exits(1).await);

@@ -238,8 +238,8 @@ async fn serve<G: Gateway>(
     // Clients reconnect at `connection_age`, unless they are configured with a longer one. Close
     // such a connection only while no call is in flight, because the client could not tell whether
     // an interrupted call was executed.
-    let age = shared.limits.connection_age;
-    let age_timer = sleep(age.saturating_add(age / 4));
+    let connection_age = shared.limits.connection_age;
+    let age_timer = sleep(connection_age.saturating_add(connection_age / 4));
     tokio::pin!(age_timer);
     // Requests read but not yet started: one read may yield more than the call limit allows.
     let mut requests = Vec::new().into_iter();
@@ -311,24 +311,24 @@ async fn serve<G: Gateway>(
                 responses.add(&response);
                 has_responded = true;
             }
-            written = responses.write(), if !responses.is_empty() => {
-                if written.is_err() {
+            write_result = responses.write(), if !responses.is_empty() => {
+                if write_result.is_err() {
                     return None;
                 }
             }
             read_result = read_requests(&mut frames), if is_reading && has_room => match read_result {
-                Ok(Some(read)) => requests = read.into_iter(),
+                Ok(Some(new_requests)) => requests = new_requests.into_iter(),
                 Ok(None) => is_reading = false,
                 Err(close_reason) => return Some(close_reason).filter(|r| r.counter != Counter::PeersLost),
             },
-            (view_rx, next_view_rx) = &mut view_update, if is_reading && has_room => {
-                responses.add(&ClientResponse::Group { view: view_rx });
+            (view, next_view_rx) = &mut view_update, if is_reading && has_room => {
+                responses.add(&ClientResponse::Group { view });
                 view_update.set(next_view(next_view_rx, supports_views));
             }
-            Some((group, next, leader_rx)) = leader_changes.next(), if is_reading && has_room => match next {
+            Some((group, new_leader, leader_rx)) = leader_changes.next(), if is_reading && has_room => match new_leader {
                 Some((epoch, leader)) => {
                     responses.add(&ClientResponse::Leads { group, epoch, leader });
-                    leader_changes.push(next_leader(group, leader_rx, next));
+                    leader_changes.push(next_leader(group, leader_rx, new_leader));
                 }
                 // The replica has stopped. If another starts, the client's next request renews the
                 // watch.
@@ -359,11 +359,11 @@ async fn next_leader(
     let is_new_leader = |leadership: &_| {
         known_leader(*leadership).is_some_and(|leadership| Some(leadership) != previous_leader)
     };
-    let next = leader_rx
+    let new_leadership = leader_rx
         .wait_for(is_new_leader)
         .await
         .map(|leadership| *leadership);
-    (group, next.ok().and_then(known_leader), leader_rx)
+    (group, new_leadership.ok().and_then(known_leader), leader_rx)
 }
 
 /// Waits for this node's view of its group to change. Never returns if the client's wire version
@@ -440,9 +440,10 @@ fn dispatch_request<G: Gateway>(
             let text = (service.inspect)();
             Dispatch::Completed(ClientResponse::Text { id, text })
         }
-        ClientRequest::Manage { id, what } if role == Role::Operator => {
-            Dispatch::Pending(id, Pending::Manage(what))
-        }
+        ClientRequest::Manage {
+            id,
+            what: operation,
+        } if role == Role::Operator => Dispatch::Pending(id, Pending::Manage(operation)),
         ClientRequest::Manage { id, .. } => Dispatch::Completed(ClientResponse::Denied {
             id,
             why: "only an operator certificate may change members".into(),

@@ -226,11 +226,11 @@ impl Shared {
 
     pub(crate) fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
         let peers = self.peer_table.all();
-        let measured = peers.iter().filter_map(|peer| {
+        let round_trips = peers.iter().filter_map(|peer| {
             let connection = peer.connection()?;
             Some((peer.node, connection.rtt()))
         });
-        measured.collect()
+        round_trips.collect()
     }
 
     pub(crate) fn connected(&self) -> Vec<NodeId> {

@@ -40,7 +40,7 @@ fn bind_with_ipv4_fallback<T>(
 pub(crate) fn open(
     address: SocketAddr,
     config: quinn::EndpointConfig,
-    server: Option<quinn::ServerConfig>,
+    server_config: Option<quinn::ServerConfig>,
     link: Option<&LinkControl>,
 ) -> Result<(quinn::Endpoint, Weak<dyn AsyncUdpSocket>), NetError> {
     let bind_error = |source: io::Error| match source.kind() {
@@ -53,7 +53,8 @@ pub(crate) fn open(
     if let Some(link) = link {
         socket = link.wrap(socket);
     }
-    let endpoint = quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime);
+    let endpoint =
+        quinn::Endpoint::new_with_abstract_socket(config, server_config, socket, runtime);
     Ok((endpoint.map_err(bind_error)?, weak_socket))
 }
 
@@ -67,8 +68,8 @@ struct Socket {
 
 fn bind_udp(address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     #[cfg(feature = "simulation")]
-    if let Some(bound) = crate::simulation::bind(address) {
-        return bound;
+    if let Some(bind_result) = crate::simulation::bind(address) {
+        return bind_result;
     }
     let socket = bind_with_ipv4_fallback(address, UdpSocket::bind)?;
     // Best effort: a smaller buffer only drops packets sooner.
@@ -107,10 +108,10 @@ impl AsyncUdpSocket for Socket {
     ) -> Poll<io::Result<usize>> {
         loop {
             ready!(self.io.poll_recv_ready(context))?;
-            let mut received = None;
+            let mut received_count = None;
             let _ = self.io.try_io(Interest::READABLE, || {
                 let count = self.state.recv((&self.io).into(), buffers, meta)?;
-                received = Some(count);
+                received_count = Some(count);
                 match count < buffers.len() {
                     // A partial batch means that the socket is drained, so clear its readiness.
                     // Tokio clears only the readiness seen before the read, so a datagram that has
@@ -120,7 +121,7 @@ impl AsyncUdpSocket for Socket {
                 }
             });
             // Ignore errors: they concern one datagram or address, not the endpoint.
-            if let Some(count) = received {
+            if let Some(count) = received_count {
                 return Poll::Ready(Ok(count));
             }
         }

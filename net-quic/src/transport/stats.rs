@@ -141,8 +141,8 @@ impl Stats {
     /// All counters by name.
     #[must_use]
     pub fn all(&self) -> BTreeMap<&'static str, u64> {
-        let read = |counter: &Counter| (counter.name(), self.count(*counter));
-        Counter::ALL.iter().map(read).collect()
+        let name_and_count = |counter: &Counter| (counter.name(), self.count(*counter));
+        Counter::ALL.iter().map(name_and_count).collect()
     }
 
     pub(crate) fn add(&self, counter: Counter, amount: u64) {
@@ -159,13 +159,13 @@ impl Stats {
         self.add(bytes_counter, bytes as u64);
     }
 
-    pub(crate) fn record_received(&self, class: Class, messages: usize, bytes: usize) {
+    pub(crate) fn record_received(&self, class: Class, message_count: usize, bytes: usize) {
         let (messages_counter, bytes_counter) = match class {
             Class::Control => (Counter::ReceivedControl, Counter::ReceivedControlBytes),
             Class::Log => (Counter::ReceivedLog, Counter::ReceivedLogBytes),
             Class::Bulk => (Counter::ReceivedBulk, Counter::ReceivedBulkBytes),
         };
-        self.add(messages_counter, messages as u64);
+        self.add(messages_counter, message_count as u64);
         self.add(bytes_counter, bytes as u64);
     }
 
@@ -199,8 +199,8 @@ impl Stats {
         let entry = logged_entry
             .and_modify(|entry| entry.1 += 1)
             .or_insert((now, 0));
-        let (logged_at, silent) = *entry;
-        if silent == 0 || now.duration_since(logged_at) >= LOG_INTERVAL {
+        let (logged_at, suppressed_count) = *entry;
+        if suppressed_count == 0 || now.duration_since(logged_at) >= LOG_INTERVAL {
             *entry = (now, 0);
             drop(last_log_by_peer);
             // A bare reason such as "timed out" needs a subject.
@@ -208,7 +208,7 @@ impl Stats {
                 Counter::PeersLost => "the connection is lost: ",
                 _ => "",
             };
-            tracing::warn!(%peer, kind = counter.name(), silent, "{prefix}{reason}");
+            tracing::warn!(%peer, kind = counter.name(), silent = suppressed_count, "{prefix}{reason}");
         }
     }
 }

@@ -24,7 +24,7 @@ use tokio::{net::UdpSocket, sync::mpsc};
 #[derive(Clone, Default)]
 struct FakeResolver {
     addresses: Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>,
-    lookups: Arc<AtomicUsize>,
+    lookup_count: Arc<AtomicUsize>,
 }
 
 impl FakeResolver {
@@ -36,7 +36,7 @@ impl FakeResolver {
 
 impl Resolver for FakeResolver {
     fn resolve<'a>(&'a self, name: &'a str, _: u16) -> LookUp<'a> {
-        self.lookups.fetch_add(1, SeqCst);
+        self.lookup_count.fetch_add(1, SeqCst);
         let resolved = self.addresses.lock().unwrap().get(name).cloned();
         Box::pin(async move { resolved.ok_or_else(|| io::Error::other("no such host")) })
     }
@@ -53,18 +53,19 @@ async fn a_handshake_that_the_other_side_abandons_has_not_failed() {
     let node_1 = node(&ca, 1, 1);
     node_1.endpoint.serve(Echo, String::new);
     // Forward only the client's packets, and drop the replies.
-    let link = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let address = link.local_addr().unwrap();
+    let relay_socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let address = relay_socket.local_addr().unwrap();
     let identity = ca.issue(Role::Client).unwrap();
     let dial = raw::dial(address, 1, raw::config(&identity, raw::CLIENT, None));
     let mut packet = vec![0; 65_536];
     let relay = async {
         loop {
-            let (length, from) = link.recv_from(&mut packet).await.unwrap();
+            let (length, from) = relay_socket.recv_from(&mut packet).await.unwrap();
             if from == node_1.address {
                 return;
             }
-            link.send_to(&packet[..length], node_1.address)
+            relay_socket
+                .send_to(&packet[..length], node_1.address)
                 .await
                 .unwrap();
         }
@@ -75,9 +76,10 @@ async fn a_handshake_that_the_other_side_abandons_has_not_failed() {
     }
     let relay_close_packet = async {
         loop {
-            let (length, from) = link.recv_from(&mut packet).await.unwrap();
+            let (length, from) = relay_socket.recv_from(&mut packet).await.unwrap();
             if from != node_1.address {
-                link.send_to(&packet[..length], node_1.address)
+                relay_socket
+                    .send_to(&packet[..length], node_1.address)
                     .await
                     .unwrap();
                 return;
@@ -133,25 +135,25 @@ async fn a_client_finds_a_node_by_name_and_tries_every_address_of_it() {
 
 /// A NAT between a client and a node, which changes the client's address on request. Returns the
 /// address that the client should dial.
-async fn spawn_nat(node: SocketAddr, mut renumber_rx: mpsc::Receiver<()>) -> SocketAddr {
-    let local = SocketAddr::from(([127, 0, 0, 1], 0));
-    let inner_socket = UdpSocket::bind(local).await.unwrap();
-    let mut outer_socket = UdpSocket::bind(local).await.unwrap();
+async fn spawn_nat(node_address: SocketAddr, mut renumber_rx: mpsc::Receiver<()>) -> SocketAddr {
+    let any_local_port = SocketAddr::from(([127, 0, 0, 1], 0));
+    let inner_socket = UdpSocket::bind(any_local_port).await.unwrap();
+    let mut outer_socket = UdpSocket::bind(any_local_port).await.unwrap();
     let address = inner_socket.local_addr().unwrap();
     tokio::spawn(async move {
-        let (mut outbound, mut inbound) = (vec![0; 1 << 16], vec![0; 1 << 16]);
-        let mut client = address;
+        let (mut outbound_packet, mut inbound_packet) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+        let mut client_address = address;
         loop {
             tokio::select! {
-                Ok((length, from)) = inner_socket.recv_from(&mut outbound) => {
-                    client = from;
-                    outer_socket.send_to(&outbound[..length], node).await.unwrap();
+                Ok((length, from)) = inner_socket.recv_from(&mut outbound_packet) => {
+                    client_address = from;
+                    outer_socket.send_to(&outbound_packet[..length], node_address).await.unwrap();
                 }
-                Ok((length, _)) = outer_socket.recv_from(&mut inbound) => {
-                    inner_socket.send_to(&inbound[..length], client).await.unwrap();
+                Ok((length, _)) = outer_socket.recv_from(&mut inbound_packet) => {
+                    inner_socket.send_to(&inbound_packet[..length], client_address).await.unwrap();
                 }
                 request = renumber_rx.recv() => match request {
-                    Some(()) => outer_socket = UdpSocket::bind(local).await.unwrap(),
+                    Some(()) => outer_socket = UdpSocket::bind(any_local_port).await.unwrap(),
                     None => return,
                 },
             }
@@ -167,7 +169,7 @@ async fn a_client_whose_address_changes_keeps_its_connection() {
     let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     node_1.endpoint.serve(Echo, String::new);
-    let (renumber, renumber_rx) = mpsc::channel(1);
+    let (renumber_tx, renumber_rx) = mpsc::channel(1);
     let address = spawn_nat(node_1.address, renumber_rx).await;
     let identity = ca.issue(Role::Client).unwrap();
     let client = Client::connect(
@@ -178,7 +180,7 @@ async fn a_client_whose_address_changes_keeps_its_connection() {
     )
     .unwrap();
     assert!(call_succeeds(&client).await);
-    renumber.send(()).await.unwrap();
+    renumber_tx.send(()).await.unwrap();
     assert!(call_succeeds(&client).await);
     assert_eq!(node_1.count(Counter::ClientsConnected), 1);
 }
@@ -189,8 +191,8 @@ async fn a_client_resolves_names_from_the_system_hosts_file() {
     let node_1 = node(&ca, 1, 1);
     node_1.endpoint.serve(Echo, String::new);
     let identity = ca.issue(Role::Client).unwrap();
-    let local = host(&format!("localhost:{}", node_1.address.port()));
-    let hosts = [(NodeId(1), local)].into();
+    let localhost = host(&format!("localhost:{}", node_1.address.port()));
+    let hosts = [(NodeId(1), localhost)].into();
     let client = Client::connect_to(hosts, &identity, Limits::default(), None).unwrap();
     assert!(call_succeeds(&client).await);
 }
@@ -274,8 +276,8 @@ async fn an_offline_dual_stack_node_does_not_count_as_a_failed_handshake() {
     node_1
         .endpoint
         .set_hosts([(NodeId(2), host("two:7"))].into());
-    let lookups = || resolver.lookups.load(SeqCst);
-    until("it has tried twice and starts over", || lookups() > 2).await;
+    let lookup_count = || resolver.lookup_count.load(SeqCst);
+    until("it has tried twice and starts over", || lookup_count() > 2).await;
     assert_eq!(node_1.count(Counter::HandshakeFailed), 0);
 }
 

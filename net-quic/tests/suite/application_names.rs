@@ -38,15 +38,15 @@ impl StateMachine for NamedMachine {
     }
 }
 
-fn addresses(nodes: u16) -> Vec<SocketAddr> {
-    (1..=nodes)
+fn addresses(node_count: u16) -> Vec<SocketAddr> {
+    (1..=node_count)
         .map(|node| ([127, 0, 0, 1], 7000 + node).into())
         .collect()
 }
 
 /// A cluster on the loopback address of the simulated test machine.
-pub(crate) fn create_cluster(world: &World, nodes: u16) -> ClusterDir {
-    ClusterDir::open_or_create(&world.root().join("cluster"), &addresses(nodes)).unwrap()
+pub(crate) fn create_cluster(world: &World, node_count: u16) -> ClusterDir {
+    ClusterDir::open_or_create(&world.root().join("cluster"), &addresses(node_count)).unwrap()
 }
 
 async fn start(cluster: &ClusterDir, name: &'static str) -> Result<ReplicaNode<Raft>, StartError> {
@@ -115,18 +115,18 @@ fn each_group_of_a_host_has_its_own_application() {
 fn the_built_in_store_gets_no_entry_of_a_service() {
     Simulation::new(1).check(async |world| {
         let cluster = create_cluster(&world, 3);
-        let store = cluster
+        let store_node = cluster
             .start::<Raft, _>(NodeId(3), KeyValue::default())
             .await
             .unwrap();
-        let unnamed = cluster
+        let unnamed_node = cluster
             .start::<Raft, _>(NodeId(2), NamedMachine(CUSTOM_APPLICATION))
             .await
             .unwrap();
-        let _named = start(&cluster, "orders").await.unwrap();
+        let _named_node = start(&cluster, "orders").await.unwrap();
         tokio::time::sleep(Duration::from_secs(3)).await;
-        assert!(unnamed.progress().applied > Index::ZERO);
-        assert_eq!(store.progress().applied, Index::ZERO);
+        assert!(unnamed_node.progress().applied > Index::ZERO);
+        assert_eq!(store_node.progress().applied, Index::ZERO);
     });
 }
 

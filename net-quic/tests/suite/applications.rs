@@ -72,8 +72,8 @@ async fn start(
         count: 0,
         make_snapshot: Arc::new(make_snapshot),
     };
-    let started = cluster.start_with(settings, limits, machine);
-    started.await.unwrap()
+    let start_future = cluster.start_with(settings, limits, machine);
+    start_future.await.unwrap()
 }
 
 /// A snapshot after each command.
@@ -172,10 +172,10 @@ async fn blocking_a_tokio_thread_fails_with_the_remedy() {
 #[tokio::test]
 #[should_panic(expected = "node 3: the application panicked")]
 async fn a_failed_node_fails_the_test_although_the_others_continue() {
-    let machine = |_: &ClusterDir, node: NodeId| BlockingMachine {
+    let make_machine = |_: &ClusterDir, node: NodeId| BlockingMachine {
         uses_block_in_place: node != NodeId(3),
     };
-    let cluster = TestCluster::<Raft, _>::start(3, machine).await;
+    let cluster = TestCluster::<Raft, _>::start(3, make_machine).await;
     let client = cluster.dir().client().unwrap();
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(session.call("wait").await.unwrap(), "waited");
@@ -184,10 +184,10 @@ async fn a_failed_node_fails_the_test_although_the_others_continue() {
 #[tokio::test]
 async fn a_test_may_expect_a_node_failure_and_restart_the_node() {
     let is_fixed = AtomicBool::new(false);
-    let machine = move |_: &ClusterDir, _: NodeId| BlockingMachine {
+    let make_machine = move |_: &ClusterDir, _: NodeId| BlockingMachine {
         uses_block_in_place: is_fixed.swap(true, Relaxed),
     };
-    let mut cluster = TestCluster::<Raft, _>::start(1, machine).await;
+    let mut cluster = TestCluster::<Raft, _>::start(1, make_machine).await;
     let client = cluster.dir().client().unwrap();
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
     let call = tokio::spawn(async move { session.call("wait").await });
@@ -246,7 +246,7 @@ fn endless_snapshot(
 async fn shutdown_aborts_a_snapshot_write() {
     let cluster = TestDir::new(1);
     let (started_tx, mut started_rx) = unbounded_channel();
-    let (release, release_rx) = mpsc::channel();
+    let (release_tx, release_rx) = mpsc::channel();
     let chunks = std::sync::Mutex::new(Some(endless_snapshot(started_tx, release_rx)));
     let make_snapshot = move |_| {
         let chunks = chunks.lock().unwrap().take();
@@ -266,9 +266,9 @@ async fn shutdown_aborts_a_snapshot_write() {
     node.shutdown().await.unwrap();
     while started_rx.try_recv().is_ok() {}
     assert_eq!(started_rx.try_recv(), Err(TryRecvError::Disconnected));
-    let snapshots = cluster.data(NodeId(1)).join("snapshots");
-    assert_eq!(fs::read_dir(snapshots).unwrap().count(), 0);
-    drop(release);
+    let snapshots_dir = cluster.data(NodeId(1)).join("snapshots");
+    assert_eq!(fs::read_dir(snapshots_dir).unwrap().count(), 0);
+    drop(release_tx);
 }
 
 /// When the log is replayed, sessions must not expire earlier than they originally did.

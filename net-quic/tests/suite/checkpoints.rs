@@ -100,10 +100,10 @@ impl StateMachine for Counter {
 }
 
 /// Returns the result of the last command.
-async fn write_commands(cluster: &ClusterDir, commands: u64) -> u64 {
+async fn write_commands(cluster: &ClusterDir, command_count: u64) -> u64 {
     let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
     let mut count = Bytes::new();
-    for _ in 0..commands {
+    for _ in 0..command_count {
         count = session.call(&COMMAND[..]).await.unwrap();
     }
     str::from_utf8(&count).unwrap().parse().unwrap()
@@ -113,8 +113,8 @@ async fn write_commands(cluster: &ClusterDir, commands: u64) -> u64 {
 async fn start_with_truncated_log<A: LogProtocol<Options: Send>>()
 -> (TestCluster<A, Counter>, Counter) {
     let state = Counter::default();
-    let file = state.clone();
-    let cluster = TestCluster::<A, _>::start(1, move |_, _| file.clone()).await;
+    let machine_state = state.clone();
+    let cluster = TestCluster::<A, _>::start(1, move |_, _| machine_state.clone()).await;
     assert_eq!(write_commands(cluster.dir(), 10).await, 10);
     until("the log is truncated", || {
         let log = cluster.node(NodeId(1)).status().log;
@@ -146,8 +146,9 @@ async fn check_backup_and_blank_node<A: LogProtocol<Options: Send>>() {
     let (operator, options) = (dir.operator().unwrap(), BackupOptions::default());
     let backup = operator.backup(&backup_file, &options).await.unwrap();
     let restored_dir = backup_file.with_extension("restored");
-    let restored = recovery::restore::<A>(&backup, &restored_dir, &free_addresses(1)).unwrap();
-    assert_eq!(start_and_increment::<A>(&restored).await, 12);
+    let restored_cluster =
+        recovery::restore::<A>(&backup, &restored_dir, &free_addresses(1)).unwrap();
+    assert_eq!(start_and_increment::<A>(&restored_cluster).await, 12);
 
     assert_eq!(write_commands(&dir, 9).await, 20);
     until("a checkpoint has retired the backup's snapshot", || {
@@ -205,9 +206,12 @@ async fn check_recovery_with_state<A: LogProtocol<Options: Send>>() {
         (state_ahead_of_log, 12),
     ] {
         let count_before = state.stored().count;
-        let recovered = recover(state.clone()).unwrap();
+        let recovered_cluster = recover(state.clone()).unwrap();
         assert_eq!(state.stored().count, count_before, "the state is only read");
-        assert_eq!(start_and_increment::<A>(&recovered).await, count + 1);
+        assert_eq!(
+            start_and_increment::<A>(&recovered_cluster).await,
+            count + 1
+        );
         fs::remove_dir_all(&new_dir).unwrap();
     }
 }
@@ -238,13 +242,13 @@ async fn check_newest_state_is_recovered<A: LogProtocol<Options: Send>>() {
     }
     assert!(!survivors.iter().any(Survivor::needs_state));
     let new_dir = dir.path().join("one");
-    let recovered = recovery::recover_with_state::<A, _>(
+    let recovery_result = recovery::recover_with_state::<A, _>(
         &survivors[0],
         state.deep_copy(),
         &new_dir,
         &addresses,
     );
-    assert_eq!(start_and_increment::<A>(&recovered.unwrap()).await, 5);
+    assert_eq!(start_and_increment::<A>(&recovery_result.unwrap()).await, 5);
 
     // The shorter log comes with a state that is ahead of both.
     let mut newest_state = state.deep_copy();
@@ -256,8 +260,9 @@ async fn check_newest_state_is_recovered<A: LogProtocol<Options: Send>>() {
         ))
     });
     let (source, new_dir) = (Source::Survivors(&survivors), dir.path().join("two"));
-    let recovered = recovery::create_cluster::<A>(source, &new_dir, &free_addresses(1), options);
-    assert_eq!(start_and_increment::<A>(&recovered.unwrap()).await, 6);
+    let recovery_result =
+        recovery::create_cluster::<A>(source, &new_dir, &free_addresses(1), options);
+    assert_eq!(start_and_increment::<A>(&recovery_result.unwrap()).await, 6);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -279,12 +284,12 @@ async fn sessions_are_not_rebuilt_from_the_uncommitted_entries_of_a_damaged_log(
     call(cluster.dir(), 0).await;
     assert_eq!(call(cluster.dir(), 1).await, Answer::Done("11".into()));
     let (state, data_dir) = (state.deep_copy(), cluster.dir().data(NodeId(1)));
-    let intact_records = wal::places(&data_dir).unwrap().len();
+    let intact_record_count = wal::places(&data_dir).unwrap().len();
     for sequence in 2..6 {
         call(cluster.dir(), sequence).await;
     }
     cluster.stop(NodeId(1)).await;
-    let damaged_record = &wal::places(&data_dir).unwrap()[intact_records];
+    let damaged_record = &wal::places(&data_dir).unwrap()[intact_record_count];
     let mut bytes = fs::read(&damaged_record.file).unwrap();
     bytes[damaged_record.offset as usize] ^= 1;
     fs::write(&damaged_record.file, bytes).unwrap();
@@ -354,14 +359,14 @@ async fn every_group_of_a_host_is_recovered_with_its_own_state() {
     .await;
     host.shutdown().await;
 
-    let hosts = [HostSurvivor::read::<Raft>(&old_cluster.data(NodeId(1))).unwrap()];
+    let survivors = [HostSurvivor::read::<Raft>(&old_cluster.data(NodeId(1))).unwrap()];
     let new_dir = dir.path().join("new");
-    let error = recovery::recover_groups::<Raft>(&hosts, &new_dir, &addresses).unwrap_err();
+    let error = recovery::recover_groups::<Raft>(&survivors, &new_dir, &addresses).unwrap_err();
     assert!(matches!(error, RecoveryError::NeedsState(_)), "{error}");
     let recover = |state_index_of: fn(u32) -> u32| {
         let open_state =
             |survivor: &Survivor| Ok(states[state_index_of(survivor.group().0) as usize].clone());
-        recovery::recover_groups_with_state::<Raft, _>(&hosts, open_state, &new_dir, &addresses)
+        recovery::recover_groups_with_state::<Raft, _>(&survivors, open_state, &new_dir, &addresses)
     };
     let error = recover(|group| 2 - group).unwrap_err();
     assert!(matches!(error, RecoveryError::WrongState { .. }), "{error}");
@@ -393,8 +398,8 @@ async fn a_replica_that_was_removed_and_added_again_is_recovered_with_its_new_st
     let cluster = ClusterDir::open_or_create(&dir.path().join("old"), &addresses).unwrap();
     let (group, nodes) = (GroupId(1), [1, 2].map(NodeId));
     let start_replica = async |host: &Host, settings: ReplicaSettings<Raft>, state: &Counter| {
-        let started = host.start_replica(settings, cluster.log_limits(), state.clone());
-        started.await.unwrap()
+        let start_future = host.start_replica(settings, cluster.log_limits(), state.clone());
+        start_future.await.unwrap()
     };
     let increment = async |cluster: &ClusterDir| {
         let client = cluster.client().unwrap().group(group);

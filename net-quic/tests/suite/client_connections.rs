@@ -73,8 +73,11 @@ fn a_client_that_the_leader_alone_rejects_learns_why_and_backs_off() {
         assert!(error.starts_with("node 3 cannot be reached"), "{error}");
         let reason = "too many clients with this certificate";
         assert!(error.contains(reason), "{error}");
-        let handshakes = node_3.count(Counter::ClientsRefused);
-        assert!((1..40).contains(&handshakes), "{handshakes}");
+        let refused_handshake_count = node_3.count(Counter::ClientsRefused);
+        assert!(
+            (1..40).contains(&refused_handshake_count),
+            "{refused_handshake_count}"
+        );
     });
 }
 

@@ -87,20 +87,24 @@ async fn four_thousand_callers_share_one_connection_and_each_gets_its_own_respon
 async fn counting_relay(server: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
-    let count = Arc::new(AtomicUsize::new(0));
-    let counter = Arc::clone(&count);
+    let packet_count = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&packet_count);
     tokio::spawn(async move {
-        let (mut packet, mut client) = (vec![0; 65_536], server);
+        let (mut packet, mut client_address) = (vec![0; 65_536], server);
         while let Ok((length, from)) = socket.recv_from(&mut packet).await {
             if from != server {
-                client = from;
+                client_address = from;
                 counter.fetch_add(1, SeqCst);
             }
-            let to = if from == server { client } else { server };
+            let to = if from == server {
+                client_address
+            } else {
+                server
+            };
             socket.send_to(&packet[..length], to).await.unwrap();
         }
     });
-    (address, count)
+    (address, packet_count)
 }
 
 /// Responses arrive together, so their callers wake and send their next requests together.
@@ -110,7 +114,7 @@ async fn callers_that_are_woken_together_share_their_packets() {
     const CALLS_PER_CALLER: u64 = 20;
     let ca = generate_ca();
     let node_1 = start_echo_node(&ca, 1);
-    let (address, packets) = counting_relay(node_1.address).await;
+    let (address, packet_count) = counting_relay(node_1.address).await;
     let identity = ca.issue(Role::Client).unwrap();
     let limits = Limits::default();
     let client = Client::connect([(NodeId(1), address)].into(), &identity, limits, None).unwrap();
@@ -130,9 +134,12 @@ async fn callers_that_are_woken_together_share_their_packets() {
         });
     }
     callers.join_all().await;
-    let (packets, calls) = (packets.load(SeqCst) as u64, CALLERS * CALLS_PER_CALLER);
+    let (packet_count, call_count) = (packet_count.load(SeqCst) as u64, CALLERS * CALLS_PER_CALLER);
     // A busy machine wakes them in smaller batches, and retransmits some packets.
-    assert!(packets < calls / 10, "{packets} packets for {calls} calls");
+    assert!(
+        packet_count < call_count / 10,
+        "{packet_count} packets for {call_count} calls"
+    );
 }
 
 #[tokio::test]
@@ -154,19 +161,19 @@ async fn a_call_without_a_response_is_unknown_and_disturbs_no_other() {
         call(b"first", WAIT_LIMIT).await,
         Ok(echo_response(1, b"first"))
     );
-    let (unanswered, other) =
+    let (unanswered_result, other_result) =
         tokio::join!(call(b"never", SHORT_TIMEOUT), call(b"other", WAIT_LIMIT));
-    assert_eq!(unanswered, Err(CallError::Timeout));
+    assert_eq!(unanswered_result, Err(CallError::Timeout));
     assert!(CallError::Timeout.is_unknown());
-    assert_eq!(other, Ok(echo_response(1, b"other")));
+    assert_eq!(other_result, Ok(echo_response(1, b"other")));
     assert_eq!(call(b"unknown", WAIT_LIMIT).await, Ok(Answer::Unknown));
 }
 
 #[tokio::test]
 async fn a_call_that_was_never_sent_is_definitely_not_executed() {
     let ca = generate_ca();
-    let (node_1, not_serving) = (start_echo_node(&ca, 1), node(&ca, 2, 1));
-    let client = client(&ca, Role::Client, &[&node_1, &not_serving]);
+    let (node_1, non_serving_node) = (start_echo_node(&ca, 1), node(&ca, 2, 1));
+    let client = client(&ca, Role::Client, &[&node_1, &non_serving_node]);
     let call = |node, body| client.call_at(node, ClientId(1), Sequence(1), body, WAIT_LIMIT);
     let error = call(NodeId(2), Bytes::new()).await.unwrap_err();
     assert!(
@@ -204,12 +211,12 @@ async fn concurrent_clients_are_all_served_though_few_may_connect_at_a_time() {
     let node_1 = start(settings);
     node_1.endpoint.serve(Echo, String::new);
     let mut calls = tokio::task::JoinSet::new();
-    for number in 0..40 {
+    for client_number in 0..40 {
         let client = client(&ca, Role::Client, &[&node_1]);
         calls.spawn(async move {
             let call = client.call_at(
                 NodeId(1),
-                ClientId(number),
+                ClientId(client_number),
                 Sequence(1),
                 Bytes::new(),
                 WAIT_LIMIT,
@@ -270,7 +277,7 @@ fn one_slow_call_does_not_cause_failover_from_a_responsive_node() {
             }
         };
         tokio::select! {
-            slow = call(b"never", 60 * SHORT_TIMEOUT) => assert_eq!(slow, Err(CallError::Timeout)),
+            slow_result = call(b"never", 60 * SHORT_TIMEOUT) => assert_eq!(slow_result, Err(CallError::Timeout)),
             () = other_calls => {}
         }
         assert_eq!(
@@ -399,12 +406,12 @@ async fn a_node_that_shuts_down_responds_to_the_calls_it_accepted() {
 async fn calls_in_flight_on_one_connection_are_bounded() {
     struct CountingGateway {
         in_flight: AtomicUsize,
-        peak: Arc<AtomicUsize>,
+        peak_in_flight: Arc<AtomicUsize>,
     }
     impl Gateway for CountingGateway {
         async fn call(&self, _: ClientId, sequence: Sequence, body: Bytes) -> Answer {
             let in_flight = 1 + self.in_flight.fetch_add(1, SeqCst);
-            self.peak.fetch_max(in_flight, SeqCst);
+            self.peak_in_flight.fetch_max(in_flight, SeqCst);
             for _ in 0..10 {
                 tokio::task::yield_now().await;
             }
@@ -417,10 +424,10 @@ async fn calls_in_flight_on_one_connection_are_bounded() {
     let mut settings = config(identity, 1, 1);
     settings.limits.calls = 8;
     let node_1 = start(settings);
-    let peak = Arc::new(AtomicUsize::new(0));
+    let peak_in_flight = Arc::new(AtomicUsize::new(0));
     let gateway = CountingGateway {
         in_flight: AtomicUsize::new(0),
-        peak: Arc::clone(&peak),
+        peak_in_flight: Arc::clone(&peak_in_flight),
     };
     node_1.endpoint.serve(gateway, String::new);
     let client = client(&ca, Role::Client, &[&node_1]);
@@ -435,7 +442,7 @@ async fn calls_in_flight_on_one_connection_are_bounded() {
         });
     }
     callers.join_all().await;
-    assert_eq!(peak.load(SeqCst), 8);
+    assert_eq!(peak_in_flight.load(SeqCst), 8);
 }
 
 #[test]
@@ -493,8 +500,8 @@ struct LargeResponses;
 
 impl Gateway for LargeResponses {
     async fn call(&self, _: ClientId, _: Sequence, body: Bytes) -> Answer {
-        let size = String::from_utf8(body.to_vec()).unwrap().parse().unwrap();
-        Answer::Done(vec![7; size].into())
+        let response_bytes = String::from_utf8(body.to_vec()).unwrap().parse().unwrap();
+        Answer::Done(vec![7; response_bytes].into())
     }
 }
 
@@ -506,14 +513,14 @@ async fn a_response_of_any_length_arrives_and_hurts_no_other_caller() {
     let node_1 = node(&ca, 1, 1);
     node_1.endpoint.serve(LargeResponses, String::new);
     let client = client(&ca, Role::Client, &[&node_1]);
-    let call = |size: usize| {
-        let body = size.to_string().into();
+    let call = |response_bytes: usize| {
+        let body = response_bytes.to_string().into();
         let call = client.call_at(NodeId(1), ClientId(1), Sequence(1), body, WAIT_LIMIT);
         async move {
             let Ok(Answer::Done(result)) = call.await else {
-                panic!("no response of {size} bytes")
+                panic!("no response of {response_bytes} bytes")
             };
-            assert!(result.len() == size && result.iter().all(|byte| *byte == 7));
+            assert!(result.len() == response_bytes && result.iter().all(|byte| *byte == 7));
         }
     };
     let small_calls = async {
@@ -521,8 +528,13 @@ async fn a_response_of_any_length_arrives_and_hurts_no_other_caller() {
             call(10).await;
         }
     };
-    let limit = 8 << 20;
-    tokio::join!(call(40 << 20), call(limit), call(limit - 16), small_calls);
+    let frame_bytes_max = 8 << 20;
+    tokio::join!(
+        call(40 << 20),
+        call(frame_bytes_max),
+        call(frame_bytes_max - 16),
+        small_calls
+    );
     assert_eq!(node_1.count(Counter::ClientsConnected), 1);
 }
 
@@ -545,8 +557,8 @@ async fn an_old_client_gets_an_unknown_outcome_for_an_oversized_response() {
         None,
     )
     .unwrap();
-    let call = |size: usize| {
-        let body = size.to_string().into();
+    let call = |response_bytes: usize| {
+        let body = response_bytes.to_string().into();
         old_client.call_at(NodeId(1), ClientId(1), Sequence(1), body, WAIT_LIMIT)
     };
     assert_eq!(call(9 << 20).await, Ok(Answer::Unknown));

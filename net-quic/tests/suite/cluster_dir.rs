@@ -71,8 +71,8 @@ fn one_call_renews_all_certificates_in_a_directory() {
     let cluster = TestDir::new(2);
     let names = ["client", "node-1", "node-2", "operator"];
     renew(&cluster, &names, DAY);
-    let renewed = cluster.renew().unwrap();
-    let roles: Vec<_> = renewed.iter().map(|name| name.role).collect();
+    let renewed_names = cluster.renew().unwrap();
+    let roles: Vec<_> = renewed_names.iter().map(|name| name.role).collect();
     let nodes = [1, 2].map(|id| Role::Node(NodeId(id)));
     assert_eq!(roles, [Role::Client, nodes[0], nodes[1], Role::Operator]);
     fs::remove_file(cluster.path().join("ca.key")).unwrap();
@@ -157,12 +157,12 @@ fn an_invalid_certificate_file_does_not_block_other_renewals() {
     }
     // Saved by the operator.
     for extension in ["pem", "key"] {
-        let saved = file(&format!("ca-old.{extension}"));
-        fs::copy(file(&format!("ca.{extension}")), saved).unwrap();
+        let saved_ca = file(&format!("ca-old.{extension}"));
+        fs::copy(file(&format!("ca.{extension}")), saved_ca).unwrap();
     }
     assert_eq!(cluster.renew().unwrap().len(), 3);
-    let [saved, current_ca] = ["ca-old.pem", "ca.pem"].map(|name| fs::read(file(name)).unwrap());
-    assert_eq!(saved, current_ca);
+    let [saved_ca, current_ca] = ["ca-old.pem", "ca.pem"].map(|name| fs::read(file(name)).unwrap());
+    assert_eq!(saved_ca, current_ca);
 
     renew(&cluster, &["node-1", "operator"], DAY);
     fs::write(file("client.pem"), "").unwrap();
@@ -193,8 +193,8 @@ fn a_crl_on_an_unmounted_disk_is_an_error() {
 async fn a_new_authority_renews_the_certificates_of_the_old_one_on_their_last_day() {
     let cluster = TestDir::new(1);
     let old_ca = ClusterCa::load(cluster.path()).unwrap();
-    let started = cluster.start::<Raft, _>(NodeId(1), CommandCounter::default());
-    let _node_1 = started.await.unwrap();
+    let start_future = cluster.start::<Raft, _>(NodeId(1), CommandCounter::default());
+    let _node_1 = start_future.await.unwrap();
     let renew = |validity| {
         let file = |extension: &str| cluster.path().join(format!("operator.{extension}"));
         old_ca.renew(&file("pem"), &file("key"), validity).unwrap();
@@ -219,15 +219,16 @@ fn hosts_operators_and_nodes_with_other_settings_outlive_their_certificates() {
         renew(&cluster, &["node-1", "node-2", "operator"], validity);
         let expires_at = wall_clock() + validity + Duration::from_secs(1);
         // Hide the CA's key, so that the certificates are not renewed before the start.
-        let (key, moved_key) = (cluster.path().join("ca.key"), cluster.path().join("away"));
-        fs::rename(&key, &moved_key).unwrap();
+        let (key_file, moved_key_file) =
+            (cluster.path().join("ca.key"), cluster.path().join("away"));
+        fs::rename(&key_file, &moved_key_file).unwrap();
         let settings = cluster.settings::<Raft>(NodeId(1)).unwrap();
         let node_1 = cluster.start_with(settings, cluster.log_limits(), CommandCounter::default());
         let _node_1 = node_1.await.unwrap();
         let settings = cluster.host_settings(NodeId(2)).unwrap();
         let _host_2 = cluster.start_host(settings).await.unwrap();
         let operator = cluster.operator().unwrap();
-        fs::rename(&moved_key, &key).unwrap();
+        fs::rename(&moved_key_file, &key_file).unwrap();
         until("the first certificates have expired", || {
             wall_clock() > expires_at
         })
@@ -250,8 +251,8 @@ async fn a_node_rejects_a_key_that_its_directory_revokes() {
     }
     let impostor = ClusterDir::open_or_create(&file("stolen"), &addresses).unwrap();
     let start = async || {
-        let started = cluster.start::<Raft, _>(NodeId(1), CommandCounter::default());
-        started.await.unwrap()
+        let start_future = cluster.start::<Raft, _>(NodeId(1), CommandCounter::default());
+        start_future.await.unwrap()
     };
     let inspect = async |credentials: &ClusterDir| {
         let operator = credentials.operator().unwrap();
@@ -306,8 +307,8 @@ async fn hosts_can_be_set_after_the_start_and_any_node_serves_reads() {
     let mut nodes = Vec::new();
     for (node, host) in &hosts {
         let settings = settings_at::<Raft>(&cluster, *node, host.to_string().parse().unwrap());
-        let started = cluster.start_with(settings, limits, CommandCounter::default());
-        let replica = started.await.unwrap();
+        let start_future = cluster.start_with(settings, limits, CommandCounter::default());
+        let replica = start_future.await.unwrap();
         replica.set_hosts(hosts.iter().cloned().collect());
         client.set_host(*node, host.clone());
         nodes.push(replica);
@@ -316,7 +317,7 @@ async fn hosts_can_be_set_after_the_start_and_any_node_serves_reads() {
     assert_eq!(session.call("count").await.unwrap()[..], [1]);
     for node in &nodes {
         node.wait_until_ready().await.unwrap();
-        let read = client.read_at(node.id(), "read", WAIT_LIMIT).await;
-        assert_eq!(read, Ok(Answer::Done(vec![1].into())));
+        let read_result = client.read_at(node.id(), "read", WAIT_LIMIT).await;
+        assert_eq!(read_result, Ok(Answer::Done(vec![1].into())));
     }
 }

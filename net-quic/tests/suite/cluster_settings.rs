@@ -17,20 +17,20 @@ use std::{collections::BTreeMap, time::Duration};
 
 /// Three nodes of a `ClusterDir`.
 struct Nodes<A: LogProtocol> {
-    running: BTreeMap<u16, ReplicaNode<A>>,
+    replicas: BTreeMap<u16, ReplicaNode<A>>,
     cluster: TestDir,
 }
 
 impl<A: LogProtocol> Nodes<A> {
     fn new() -> Self {
         Self {
-            running: BTreeMap::new(),
+            replicas: BTreeMap::new(),
             cluster: TestDir::new(3),
         }
     }
 
     async fn stop(&mut self, id: u16) {
-        if let Some(node) = self.running.remove(&id) {
+        if let Some(node) = self.replicas.remove(&id) {
             node.shutdown().await.unwrap();
         }
     }
@@ -39,20 +39,20 @@ impl<A: LogProtocol> Nodes<A> {
         self.stop(id).await;
         let mut settings = self.cluster.settings::<A>(NodeId(id)).unwrap();
         settings.protocol = options.clone();
-        let started = self
+        let start_future = self
             .cluster
             .start_with(settings, Limits::default(), Sum::default());
-        self.running.insert(id, started.await.unwrap());
+        self.replicas.insert(id, start_future.await.unwrap());
     }
 
     /// Commits a command, and waits until all these nodes have applied it.
     async fn commit_and_wait_for(&self, ids: &[u16]) {
         let client = self.cluster.client().unwrap();
         add(&mut client.session(WAIT_LIMIT).await.unwrap(), 1).await;
-        let applied = |id: &u16| self.running[id].progress().applied;
-        let max_applied = self.running.keys().map(applied).max().unwrap();
+        let applied_index_of = |id: &u16| self.replicas[id].progress().applied;
+        let max_applied = self.replicas.keys().map(applied_index_of).max().unwrap();
         until("the nodes have applied it", || {
-            ids.iter().all(|id| applied(id) >= max_applied)
+            ids.iter().all(|id| applied_index_of(id) >= max_applied)
         })
         .await;
     }
@@ -90,9 +90,12 @@ async fn check_leases_change_in_two_rounds<A: LogProtocol>(
             .await;
     }
     nodes.commit_and_wait_for(&[2, 3]).await;
-    let mismatched = nodes.running[&1].progress();
+    let mismatched_progress = nodes.replicas[&1].progress();
     assert_eq!(
-        (mismatched.applied.0, mismatched.leadership.leader),
+        (
+            mismatched_progress.applied.0,
+            mismatched_progress.leadership.leader
+        ),
         (0, None)
     );
     for options in [&transitional, &enabled] {
@@ -166,19 +169,19 @@ async fn a_replica_with_another_session_limit_is_cut_off_from_its_group_only() {
         sessions_max: 2,
         ..Limits::default()
     };
-    let mismatched = hosts.hosts[&3].start_replica(settings(), limits, Sum::default());
-    let mismatched = mismatched.await.unwrap();
+    let mismatched_replica = hosts.hosts[&3].start_replica(settings(), limits, Sum::default());
+    let mismatched_replica = mismatched_replica.await.unwrap();
     let stats = hosts.hosts[&3].stats();
     until("it drops messages", || {
         stats.count(Counter::SettingsDiffer) > 0
     })
     .await;
     assert_eq!(add(&mut group_2_session, 1).await, 1);
-    assert_eq!(mismatched.progress().applied.0, 0);
+    assert_eq!(mismatched_replica.progress().applied.0, 0);
     // Node 3 is needed for a quorum from here on.
     hosts.stop(1).await;
     assert_eq!(add(&mut open_session(&client, 1).await, 1).await, 1);
-    mismatched.shutdown().await.unwrap();
+    mismatched_replica.shutdown().await.unwrap();
     hosts.try_start_replica(3, settings()).await.unwrap();
     assert_eq!(add(&mut group_2_session, 1).await, 2);
 }
@@ -196,7 +199,7 @@ async fn two_reformatted_disks_serve_only_when_the_operator_has_named_all_disks(
         nodes
             .wait_for_status_field(id, "bootstrap_awaits", "[3]")
             .await;
-        assert_eq!(nodes.running[&id].progress().leadership.leader, None);
+        assert_eq!(nodes.replicas[&id].progress().leadership.leader, None);
     }
     for id in [1, 2] {
         nodes.stop(id).await;
@@ -259,10 +262,11 @@ fn a_permanent_setting_cannot_change_even_on_all_nodes() {
         for (changed_setting, value) in [("phase1", "3"), ("phase2", "3"), ("alpha", "9")] {
             let mut settings = nodes.cluster.settings::<MultiPaxos>(NodeId(1)).unwrap();
             settings.protocol = options_with(changed_setting, value);
-            let started = nodes
-                .cluster
-                .start_with(settings, Limits::default(), Sum::default());
-            let error = started.await.unwrap_err();
+            let start_future =
+                nodes
+                    .cluster
+                    .start_with(settings, Limits::default(), Sum::default());
+            let error = start_future.await.unwrap_err();
             assert!(
                 matches!(&error, node::StartError::OtherSetting { name, .. } if name == changed_setting),
                 "{error}"

@@ -21,8 +21,8 @@ async fn a_node_joins_though_the_leaders_disk_has_damaged_its_snapshot() {
     let leader = cluster.start_with(settings, limits, CommandHistory::default());
     let leader = leader.await.unwrap();
     let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
-    for number in 0..3 {
-        session.call(vec![number; 32 << 10]).await.unwrap();
+    for fill_byte in 0..3 {
+        session.call(vec![fill_byte; 32 << 10]).await.unwrap();
     }
     until("there is a snapshot", || leader.snapshots().kept > 0).await;
     for entry in fs::read_dir(cluster.data(NodeId(1)).join("snapshots")).unwrap() {

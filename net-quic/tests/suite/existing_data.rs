@@ -72,8 +72,8 @@ async fn start<A: LogProtocol>(cluster: &ClusterDir, end: u32) -> Vec<ReplicaNod
     let (mut nodes, mut states) = (Vec::new(), Vec::new());
     for id in 1..=3 {
         let state = NumberSet::default();
-        let started = cluster.start::<A, _>(NodeId(id), state.clone()).await;
-        nodes.push(started.unwrap());
+        let start_result = cluster.start::<A, _>(NodeId(id), state.clone()).await;
+        nodes.push(start_result.unwrap());
         states.push(state);
     }
     for state in states {
@@ -105,8 +105,8 @@ async fn check_existing_data<A: LogProtocol>() {
         .unwrap();
     // No member has taken a snapshot yet, so this node receives the initial one.
     let (joiner_state, address) = (NumberSet::default(), free_addresses(1)[0]);
-    let joined = cluster.join::<A, _>(NodeId(4), address, joiner_state.clone(), WAIT_LIMIT);
-    nodes.push(joined.await.unwrap());
+    let join_future = cluster.join::<A, _>(NodeId(4), address, joiner_state.clone(), WAIT_LIMIT);
+    nodes.push(join_future.await.unwrap());
     joiner_state.wait_for_numbers_below(INITIAL_SIZE + 1).await;
     for node in nodes {
         node.shutdown().await.unwrap();

@@ -87,10 +87,10 @@ async fn abandoned_calls_use_bounded_memory() {
             WAIT_LIMIT,
         )
     };
-    for number in 0..300 {
+    for call_number in 0..300 {
         // Each request is sent and immediately cancelled.
         let response = call().now_or_never();
-        assert!(response.is_none() || number > 200, "{response:?}");
+        assert!(response.is_none() || call_number > 200, "{response:?}");
     }
     assert_eq!(call().await, Ok(Answer::Refused(Refusal::Busy)));
 }

@@ -27,24 +27,25 @@ fn identity_round_trips_through_files_and_its_key_is_private() {
     let ca = generate_ca();
     ca.save(directory.path()).unwrap();
     let identity = ca.issue(Role::Node(NodeId(3))).unwrap();
-    let (pem, key) = (
+    let (pem_file, key_file) = (
         directory.path().join("node-3.pem"),
         directory.path().join("node-3.key"),
     );
-    identity.save(&pem, &key).unwrap();
+    identity.save(&pem_file, &key_file).unwrap();
     assert_eq!(
-        fs::metadata(&key).unwrap().permissions().mode() & 0o777,
+        fs::metadata(&key_file).unwrap().permissions().mode() & 0o777,
         0o600
     );
-    let loaded_identity = Identity::load(&pem, &key, &directory.path().join("ca.pem")).unwrap();
+    let loaded_identity =
+        Identity::load(&pem_file, &key_file, &directory.path().join("ca.pem")).unwrap();
     assert_eq!(
         (loaded_identity.name().cluster, loaded_identity.name().role),
         (CLUSTER, Role::Node(NodeId(3)))
     );
     assert_eq!(loaded_identity.key(), identity.key());
 
-    fs::set_permissions(&key, fs::Permissions::from_mode(0o640)).unwrap();
-    let error = Identity::load(&pem, &key, &directory.path().join("ca.pem")).unwrap_err();
+    fs::set_permissions(&key_file, fs::Permissions::from_mode(0o640)).unwrap();
+    let error = Identity::load(&pem_file, &key_file, &directory.path().join("ca.pem")).unwrap_err();
     assert!(
         matches!(error, NetError::KeyExposed { mode: 0o640, .. }),
         "{error}"
@@ -56,16 +57,16 @@ fn identity_round_trips_through_files_and_its_key_is_private() {
 fn an_error_names_the_file() {
     let directory = TempDir::new().unwrap();
     generate_ca().save(directory.path()).unwrap();
-    let (ca, key) = (
+    let (ca_file, key_file) = (
         directory.path().join("ca.pem"),
         directory.path().join("ca.key"),
     );
     let missing_file = directory.path().join("missing.pem");
-    let error = Identity::load(&missing_file, &key, &ca).unwrap_err();
+    let error = Identity::load(&missing_file, &key_file, &ca_file).unwrap_err();
     assert!(error.to_string().contains("missing.pem"), "{error}");
     let junk_file = directory.path().join("junk.pem");
     fs::write(&junk_file, "not a certificate").unwrap();
-    let error = Identity::load(&junk_file, &key, &ca).unwrap_err();
+    let error = Identity::load(&junk_file, &key_file, &ca_file).unwrap_err();
     assert!(error.to_string().contains("junk.pem"), "{error}");
 }
 

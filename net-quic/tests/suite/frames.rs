@@ -12,8 +12,8 @@ use raft::Raft;
 async fn start(cluster: &ClusterDir, node: u16) -> ReplicaNode<Raft> {
     let mut settings = cluster.settings(NodeId(node)).unwrap();
     settings.limits.frame_bytes_max = 512 << 10;
-    let started = cluster.start_with(settings, cluster.log_limits(), KeyValue::default());
-    started.await.unwrap()
+    let start_future = cluster.start_with(settings, cluster.log_limits(), KeyValue::default());
+    start_future.await.unwrap()
 }
 
 /// The follower is needed for a quorum, so the leader sends it batches of the maximum size.

@@ -244,7 +244,7 @@ async fn nw_08_rotation_under_load_fails_no_request() {
     };
     // Operators give both CAs first to clients, then to nodes. Then each gets a new certificate.
     let mut caller = connect(&old_ca, both_roots.clone());
-    let mut number = 0;
+    let mut call_count = 0;
     for (authority, trusted_roots, next_client) in [
         (
             &old_ca,
@@ -260,8 +260,8 @@ async fn nw_08_rotation_under_load_fails_no_request() {
             (node_1.count(Counter::ClientsConnected), Instant::now());
         while node_1.count(Counter::ClientsConnected) < connections_before + 2 {
             assert!(started_at.elapsed() < WAIT_LIMIT, "it is never replaced");
-            number += 1;
-            call(&caller, number).await;
+            call_count += 1;
+            call(&caller, call_count).await;
         }
         if let Some(next_client) = next_client {
             caller = next_client;
@@ -279,7 +279,7 @@ async fn nw_08_rotation_under_load_fails_no_request() {
         node_1.count(Counter::HandshakeFailed) > failures_before
     })
     .await;
-    println!("{number} calls during two exchanges of authority, none failed");
+    println!("{call_count} calls during two exchanges of authority, none failed");
 }
 
 /// X9: operators monitor this value, so that no certificate expires unnoticed.
@@ -288,10 +288,10 @@ async fn a_node_reports_the_lifetime_of_its_certificate() {
     let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     let day = Duration::from_secs(24 * 3600);
-    let remaining = node_1.endpoint.certificate_expires();
+    let remaining_validity = node_1.endpoint.certificate_expires();
     assert!(
-        remaining > 89 * day && remaining <= 90 * day,
-        "{remaining:?}"
+        remaining_validity > 89 * day && remaining_validity <= 90 * day,
+        "{remaining_validity:?}"
     );
     let now = std::time::SystemTime::now();
     let short_lived_identity = ca.issue_between(Role::Node(NodeId(1)), now - day, now + day);
@@ -397,8 +397,8 @@ async fn a_flood_of_handshakes_is_bounded_and_lets_a_peer_in() {
     let foreign_identity = foreign_identity.trusting(vec![ca.certificate().clone()]);
     let silent_identity = node_identity(&ca, 3);
     let mut flood = tokio::task::JoinSet::new();
-    for number in 0..200 {
-        let identity = if number % 2 == 0 {
+    for attempt_number in 0..200 {
+        let identity = if attempt_number % 2 == 0 {
             &foreign_identity
         } else {
             &silent_identity
@@ -417,11 +417,12 @@ async fn a_flood_of_handshakes_is_bounded_and_lets_a_peer_in() {
         });
     }
     flood.join_all().await;
-    let deferred_or_rejected = node_1.count(Counter::Retried) + node_1.count(Counter::TurnedAway);
+    let deferred_or_rejected_count =
+        node_1.count(Counter::Retried) + node_1.count(Counter::TurnedAway);
     // Quinn drops further packets before the node sees them.
     assert!(
-        deferred_or_rejected >= 8,
-        "{deferred_or_rejected} of 200 were held off"
+        deferred_or_rejected_count >= 8,
+        "{deferred_or_rejected_count} of 200 were held off"
     );
     assert_still_serves(&ca, &mut node_1).await;
 }
@@ -461,8 +462,8 @@ async fn x8_one_address_cannot_block_the_handshakes_of_others() {
     })
     .await;
     let honest_client = client(&ca, Role::Client, &[&node_1]);
-    for number in 0..20 {
-        call(&honest_client, number).await;
+    for sequence in 0..20 {
+        call(&honest_client, sequence).await;
     }
     assert_eq!(node_1.count(Counter::HandshakeTimeout), 0);
     assert_eq!(node_1.count(Counter::ClientsConnected), 1);
@@ -498,8 +499,8 @@ async fn idle_connections_are_bounded_and_disturb_no_client() {
     })
     .await;
     assert_eq!(node_1.count(Counter::ClientsConnected), 100);
-    for number in 2..100 {
-        call(&honest_client, number).await;
+    for sequence in 2..100 {
+        call(&honest_client, sequence).await;
     }
 }
 
@@ -611,8 +612,8 @@ fn the_quic_library_is_not_older_than_its_advisories() {
     for version in [locked_version, required_version] {
         assert!(version >= vec![0, 11, 19], "quinn-proto {version:?}");
     }
-    let versions = lock_lines
+    let package_lines = lock_lines
         .iter()
         .filter(|line| **line == "name = \"quinn-proto\"");
-    assert_eq!(versions.count(), 1, "one version of quinn-proto");
+    assert_eq!(package_lines.count(), 1, "one version of quinn-proto");
 }

@@ -86,10 +86,10 @@ async fn check_dial_is_rejected(
 async fn a_certificate_of_another_authority_is_rejected() {
     // The cluster ID matches and node 1 is trusted. Only the dialer's own certificate is from
     // another CA.
-    let identity =
+    let issue_identity =
         |ca: &ClusterCa| node_identity(&generate_ca(), 2).trusting(vec![ca.certificate().clone()]);
     check_dial_is_rejected(
-        identity,
+        issue_identity,
         PEER,
         &raw::hello(2, 1).frame(),
         Counter::HandshakeFailed,
@@ -101,12 +101,12 @@ async fn a_certificate_of_another_authority_is_rejected() {
 #[tokio::test]
 async fn an_expired_certificate_is_rejected() {
     let now = SystemTime::now();
-    let identity = move |ca: &ClusterCa| {
+    let issue_identity = move |ca: &ClusterCa| {
         ca.issue_between(Role::Node(NodeId(2)), now - 2 * HOUR, now - HOUR)
             .unwrap()
     };
     check_dial_is_rejected(
-        identity,
+        issue_identity,
         PEER,
         &raw::hello(2, 1).frame(),
         Counter::HandshakeFailed,
@@ -118,12 +118,12 @@ async fn an_expired_certificate_is_rejected() {
 #[tokio::test]
 async fn a_certificate_that_is_not_yet_valid_is_rejected() {
     let now = SystemTime::now();
-    let identity = move |ca: &ClusterCa| {
+    let issue_identity = move |ca: &ClusterCa| {
         ca.issue_between(Role::Node(NodeId(2)), now + HOUR, now + 2 * HOUR)
             .unwrap()
     };
     check_dial_is_rejected(
-        identity,
+        issue_identity,
         PEER,
         &raw::hello(2, 1).frame(),
         Counter::HandshakeFailed,
@@ -134,9 +134,9 @@ async fn a_certificate_that_is_not_yet_valid_is_rejected() {
 /// X2, NW-01.
 #[tokio::test]
 async fn the_certificate_of_node_two_cannot_claim_to_be_node_three() {
-    let identity = |ca: &ClusterCa| node_identity(ca, 2);
+    let issue_identity = |ca: &ClusterCa| node_identity(ca, 2);
     check_dial_is_rejected(
-        identity,
+        issue_identity,
         PEER,
         &raw::hello(3, 1).frame(),
         Counter::IdentityMismatch,
@@ -162,9 +162,9 @@ async fn a_node_that_impersonates_another_is_sent_nothing() {
 /// X3.
 #[tokio::test]
 async fn a_client_cannot_speak_to_peers() {
-    let identity = |ca: &ClusterCa| ca.issue(Role::Client).unwrap();
+    let issue_identity = |ca: &ClusterCa| ca.issue(Role::Client).unwrap();
     check_dial_is_rejected(
-        identity,
+        issue_identity,
         PEER,
         &raw::hello(0, 0).frame(),
         Counter::RoleRefused,
@@ -174,9 +174,9 @@ async fn a_client_cannot_speak_to_peers() {
 
 #[tokio::test]
 async fn an_operator_cannot_speak_to_peers() {
-    let identity = |ca: &ClusterCa| ca.issue(Role::Operator).unwrap();
+    let issue_identity = |ca: &ClusterCa| ca.issue(Role::Operator).unwrap();
     check_dial_is_rejected(
-        identity,
+        issue_identity,
         PEER,
         &raw::hello(2, 1).frame(),
         Counter::RoleRefused,
@@ -186,9 +186,9 @@ async fn an_operator_cannot_speak_to_peers() {
 
 #[tokio::test]
 async fn a_node_cannot_connect_as_a_client() {
-    let identity = |ca: &ClusterCa| node_identity(ca, 2);
+    let issue_identity = |ca: &ClusterCa| node_identity(ca, 2);
     check_dial_is_rejected(
-        identity,
+        issue_identity,
         CLIENT,
         &raw::hello(0, 0).frame(),
         Counter::RoleRefused,
@@ -390,23 +390,23 @@ async fn no_ticket_is_issued_and_no_early_data_is_taken() {
     let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     let identity = node_identity(&ca, 2);
-    let store = Arc::new(ClientSessionMemoryCache::new(32));
-    let config = raw::config(&identity, PEER, Some(store));
-    let first = raw::dial(node_1.address, 1, config.clone()).await.unwrap();
+    let session_store = Arc::new(ClientSessionMemoryCache::new(32));
+    let config = raw::config(&identity, PEER, Some(session_store));
+    let first_peer = raw::dial(node_1.address, 1, config.clone()).await.unwrap();
     // The node's hello is sent after the handshake, so a ticket would have arrived before it.
-    let _hello = first.settle(&raw::hello(2, 1)).await.unwrap();
-    first.connection.close(0u32.into(), b"");
-    let name = format!("n1.{CLUSTER}.consensus.invalid");
-    let second = first
+    let _hello = first_peer.settle(&raw::hello(2, 1)).await.unwrap();
+    first_peer.connection.close(0u32.into(), b"");
+    let server_name = format!("n1.{CLUSTER}.consensus.invalid");
+    let second_connection = first_peer
         .endpoint
-        .connect_with(config, node_1.address, &name)
+        .connect_with(config, node_1.address, &server_name)
         .unwrap();
-    let Err(second) = second.into_0rtt() else {
+    let Err(second_connection) = second_connection.into_0rtt() else {
         panic!("early data with a kept session")
     };
-    let second = second.await.unwrap();
+    let second_connection = second_connection.await.unwrap();
     assert!(
-        second.peer_identity().is_some(),
+        second_connection.peer_identity().is_some(),
         "the second handshake was a full one"
     );
 }

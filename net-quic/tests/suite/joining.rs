@@ -35,8 +35,8 @@ async fn bootstrap(cluster: &ClusterDir, id: u16) -> ReplicaNode<Raft> {
         snapshot_bytes: 3 << 20,
         ..Limits::default()
     };
-    let started = node::start_replica(settings, limits, CommandHistory::default());
-    started.await.unwrap()
+    let start_future = node::start_replica(settings, limits, CommandHistory::default());
+    start_future.await.unwrap()
 }
 
 #[test]
@@ -61,8 +61,8 @@ fn a_node_joins_though_the_state_transfer_outlasts_the_step_timeout() {
             bootstrap(&cluster, 3).await,
         ];
         let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
-        for number in 0..64 {
-            session.call(vec![number; 64 << 10]).await.unwrap();
+        for fill_byte in 0..64 {
+            session.call(vec![fill_byte; 64 << 10]).await.unwrap();
         }
         // A node that falls behind receives the leader's snapshot instead of taking
         // its own.
@@ -145,8 +145,8 @@ fn the_group_names_the_new_address_of_a_member_that_has_moved() {
 
         // Without the operator's key it still runs at its new address, and the next call updates the
         // log.
-        let (key, moved_key) = (dir.join("operator.key"), dir.join("away"));
-        fs::rename(&key, &moved_key).unwrap();
+        let (key_file, moved_key_file) = (dir.join("operator.key"), dir.join("away"));
+        fs::rename(&key_file, &moved_key_file).unwrap();
         stop(join(addresses[3]).await.unwrap()).await;
         let running_node = cluster
             .start::<Raft, _>(node_2, CommandHistory::default())
@@ -155,7 +155,7 @@ fn the_group_names_the_new_address_of_a_member_that_has_moved() {
         assert_eq!(running_node.address(), addresses[3]);
         stop(running_node).await;
         assert_eq!(recorded_address(), Some(addresses[2]));
-        fs::rename(&moved_key, &key).unwrap();
+        fs::rename(&moved_key_file, &key_file).unwrap();
         let running_node = join(addresses[3]).await.unwrap();
         assert_eq!(recorded_address(), Some(addresses[3]));
         drop((node_1, running_node));
@@ -170,18 +170,21 @@ fn an_interrupted_join_resumes_but_never_with_a_blank_disk() {
         let dir = cluster.path();
         let mut initial_members = Vec::new();
         for id in 1..=3 {
-            let started = cluster.start::<Raft, _>(NodeId(id), CommandHistory::default());
-            initial_members.push(started.await.unwrap());
+            let start_future = cluster.start::<Raft, _>(NodeId(id), CommandHistory::default());
+            initial_members.push(start_future.await.unwrap());
         }
         let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
         session.call("first").await.unwrap();
 
         // The certificate was written, but its key was not.
         let node_4 = NodeId(4);
-        let (certificate, key) = (dir.join("node-4.pem"), dir.join("node-4.key"));
+        let (certificate_file, key_file) = (dir.join("node-4.pem"), dir.join("node-4.key"));
         let identity = ClusterCa::load(dir).unwrap().issue(Role::Node(node_4));
-        identity.unwrap().save(&certificate, &key).unwrap();
-        fs::remove_file(&key).unwrap();
+        identity
+            .unwrap()
+            .save(&certificate_file, &key_file)
+            .unwrap();
+        fs::remove_file(&key_file).unwrap();
         let join = |node, address: SocketAddr, timeout| {
             cluster.join::<Raft, _>(node, address, CommandHistory::default(), timeout)
         };
@@ -261,8 +264,8 @@ async fn an_initial_member_with_a_lost_disk_cannot_join_and_gets_no_blank_one() 
 #[tokio::test]
 async fn starting_a_node_before_joining_fails_with_the_remedy() {
     let cluster = TestDir::new(1);
-    let started = cluster.start::<Raft, _>(NodeId(2), CommandHistory::default());
-    let error = started.await.unwrap_err();
+    let start_future = cluster.start::<Raft, _>(NodeId(2), CommandHistory::default());
+    let error = start_future.await.unwrap_err();
     assert!(error.to_string().contains("`ClusterDir::join`"), "{error}");
 }
 

@@ -200,8 +200,8 @@ async fn a_burst_of_log_messages_to_a_follower_is_not_dropped() {
         }
         node_1.peers.flush();
         assert_eq!(node_1.count(Counter::DroppedFull), 0);
-        let (_, first) = node_2.receive().await;
-        assert!(matches!(first, Message::Entry { number: 0, .. }));
+        let (_, first_message) = node_2.receive().await;
+        assert!(matches!(first_message, Message::Entry { number: 0, .. }));
     }
 }
 
@@ -210,7 +210,7 @@ async fn a_burst_of_log_messages_to_a_follower_is_not_dropped() {
 #[derive(Clone)]
 struct LaggingInbound {
     sender_stats: Arc<Stats>,
-    large_entries: Arc<AtomicU64>,
+    large_entry_count: Arc<AtomicU64>,
 }
 
 impl Inbound<Message> for LaggingInbound {
@@ -219,7 +219,7 @@ impl Inbound<Message> for LaggingInbound {
             return;
         };
         if !payload.is_empty() {
-            self.large_entries.fetch_add(1, SeqCst);
+            self.large_entry_count.fetch_add(1, SeqCst);
         }
         while self.sender_stats.count(Counter::PeersConnected) <= number {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -241,30 +241,30 @@ async fn a_message_that_is_in_flight_when_its_connection_is_replaced_arrives_who
     short_lived_config.limits.connection_age = Duration::from_secs(1);
     let mut node_1 = start(short_lived_config);
     let node_2 = Endpoint::bind(settings(2)).unwrap();
-    let large_entries = Arc::new(AtomicU64::new(0));
+    let large_entry_count = Arc::new(AtomicU64::new(0));
     let sender_stats = node_1.endpoint.stats();
     let _peers = node_2.peers(
         GROUP,
         LaggingInbound {
             sender_stats,
-            large_entries: Arc::clone(&large_entries),
+            large_entry_count: Arc::clone(&large_entry_count),
         },
     );
     node_1
         .endpoint
         .set_members([(NodeId(2), node_2.local_address().unwrap())].into());
-    let mut connections = 0;
+    let mut connection_count = 0;
     until("a long message has arrived", || {
-        let current_connections = node_1.count(Counter::PeersConnected);
-        if current_connections > connections {
-            connections = current_connections;
+        let current_connection_count = node_1.count(Counter::PeersConnected);
+        if current_connection_count > connection_count {
+            connection_count = current_connection_count;
             // The first message blocks the reader, and the second exceeds the stream's window.
             for payload in [Bytes::new(), vec![1; 256 << 10].into()] {
-                let number = connections;
+                let number = connection_count;
                 node_1.send(2, Message::Entry { number, payload });
             }
         }
-        large_entries.load(SeqCst) > 0
+        large_entry_count.load(SeqCst) > 0
     })
     .await;
     assert_eq!(node_2.stats().count(Counter::Undecodable), 0);
@@ -339,20 +339,20 @@ fn flow_control_admits_the_bytes_that_a_leader_may_have_in_flight() {
             .endpoint
             .set_members([(NodeId(2), stalled_endpoint.local_address().unwrap())].into());
         sender.wait_for_connection(2).await;
-        let mut mebibytes = 0;
+        let mut sent_mebibytes = 0;
         while sender.count(Counter::DroppedFull) == 0 {
-            mebibytes += 1;
-            assert!(mebibytes < 24, "a stalled peer takes unbounded memory");
+            sent_mebibytes += 1;
+            assert!(sent_mebibytes < 24, "a stalled peer takes unbounded memory");
             let payload = vec![1; 1 << 20].into();
             sender.send(
                 2,
                 Message::Entry {
-                    number: mebibytes,
+                    number: sent_mebibytes,
                     payload,
                 },
             );
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        assert!(mebibytes > 16, "{mebibytes} MiB");
+        assert!(sent_mebibytes > 16, "{sent_mebibytes} MiB");
     });
 }

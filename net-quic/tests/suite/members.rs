@@ -14,7 +14,7 @@ async fn a_node_reports_members_that_join_and_its_own_shutdown() {
     let mut changes = cluster.node(node_1).group_changes();
     let (dir, address) = (cluster.dir().clone(), free_addresses(1)[0]);
     let pending_join = dir.join::<Raft, _>(node_4, address, CommandHistory::default(), WAIT_LIMIT);
-    let _joined = pending_join.await.unwrap();
+    let _joined_node = pending_join.await.unwrap();
     let becomes_voter = async {
         loop {
             let group = changes.borrow_and_update().clone();

@@ -27,7 +27,7 @@ use tokio::time::{sleep, timeout};
 
 /// Three running nodes. The tests copy the directory of node 3.
 struct Nodes {
-    running: BTreeMap<u16, ReplicaNode<Raft>>,
+    running_nodes: BTreeMap<u16, ReplicaNode<Raft>>,
     dir: TestDir,
 }
 
@@ -44,8 +44,8 @@ fn copy_directory(from: &Path, to: &Path) {
 
 impl Nodes {
     async fn new() -> Self {
-        let (running, dir) = (BTreeMap::new(), TestDir::new(3));
-        let mut nodes = Self { running, dir };
+        let (running_nodes, dir) = (BTreeMap::new(), TestDir::new(3));
+        let mut nodes = Self { running_nodes, dir };
         for id in 1..=3 {
             nodes.start(id).await;
         }
@@ -67,7 +67,7 @@ impl Nodes {
 
     async fn start(&mut self, id: u16) {
         let node = self.start_with(id, |_| {}).await;
-        self.running.insert(id, node.unwrap());
+        self.running_nodes.insert(id, node.unwrap());
     }
 
     /// Starts node 3 on `copy_dir`, at another address.
@@ -80,14 +80,23 @@ impl Nodes {
     }
 
     async fn stop(&mut self, id: u16) {
-        self.running.remove(&id).unwrap().shutdown().await.unwrap();
+        self.running_nodes
+            .remove(&id)
+            .unwrap()
+            .shutdown()
+            .await
+            .unwrap();
     }
 
     /// Commits a command, and waits until all running nodes have applied it.
     async fn commit_command(&self) {
         let client = self.dir.client().unwrap();
         add(&mut client.session(WAIT_LIMIT).await.unwrap(), 1).await;
-        let applied_indexes = || self.running.values().map(|node| node.progress().applied);
+        let applied_indexes = || {
+            self.running_nodes
+                .values()
+                .map(|node| node.progress().applied)
+        };
         until("all have applied it", || {
             applied_indexes().min() == applied_indexes().max()
         })
@@ -160,7 +169,7 @@ fn a_directory_that_is_moved_after_a_stop_is_no_old_copy_but_its_source_becomes_
         let mut nodes = Nodes::new().await;
         nodes.stop(3).await;
         let moved_node = nodes.start_copy(&nodes.copy_node_3_dir()).await.unwrap();
-        nodes.running.insert(3, moved_node);
+        nodes.running_nodes.insert(3, moved_node);
         nodes.commit_command().await;
         let evidence = nodes
             .assert_stops_as_old_copy(&nodes.dir.data(NodeId(3)))
@@ -184,7 +193,7 @@ fn an_operator_can_accept_an_old_copy() {
         fs::write(copy_dir.join("accept-old-copy"), "").unwrap();
         for _ in 0..2 {
             let accepted_node = nodes.start_copy(&copy_dir).await.unwrap();
-            nodes.running.insert(3, accepted_node);
+            nodes.running_nodes.insert(3, accepted_node);
             nodes.commit_command().await;
             nodes.stop(3).await;
         }
@@ -204,7 +213,7 @@ fn a_rolling_upgrade_raises_no_alarm() {
                 let node =
                     nodes.start_with(id, |settings| settings.limits.versions = 1..=max_version);
                 let node = node.await.unwrap();
-                nodes.running.insert(id, node);
+                nodes.running_nodes.insert(id, node);
                 nodes.commit_command().await;
             }
         }
@@ -242,7 +251,7 @@ fn a_downgrade_and_a_torn_write_raise_no_alarm() {
         let lineage = fs::read(data_dir.join("lineage")).unwrap();
         let downgraded_node = nodes.start_with(3, |settings| settings.limits.versions = 1..=5);
         let downgraded_node = downgraded_node.await.unwrap();
-        nodes.running.insert(3, downgraded_node);
+        nodes.running_nodes.insert(3, downgraded_node);
         nodes.commit_command().await;
         nodes.stop(3).await;
         fs::write(data_dir.join("lineage"), lineage).unwrap();
@@ -253,7 +262,7 @@ fn a_downgrade_and_a_torn_write_raise_no_alarm() {
         bytes.extend([7; 100]);
         fs::write(&last_segment.file, bytes).unwrap();
         nodes.start(3).await;
-        assert!(nodes.running[&3].report().torn.is_some());
+        assert!(nodes.running_nodes[&3].report().torn.is_some());
         nodes.commit_command().await;
     });
 }
@@ -285,9 +294,9 @@ fn a_group_that_is_removed_reclaimed_and_added_again_raises_no_alarm() {
         hosts.try_start_replica(3, join_settings()).await.unwrap();
         let disk = hosts.replicas[&(3, 7)].disk();
         let member = member(NodeId(3), disk, hosts.addresses[&NodeId(3)]);
-        let group = hosts.client(Role::Operator).group(removed_group);
-        retry_change(|remaining| group.readmit(member.clone(), remaining)).await;
-        retry_change(|remaining| group.promote(NodeId(3), remaining)).await;
+        let group_operator = hosts.client(Role::Operator).group(removed_group);
+        retry_change(|remaining| group_operator.readmit(member.clone(), remaining)).await;
+        retry_change(|remaining| group_operator.promote(NodeId(3), remaining)).await;
         hosts.stop(3).await;
         hosts.start_host(3).await;
         hosts.try_start_replica(3, join_settings()).await.unwrap();

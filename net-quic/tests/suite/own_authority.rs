@@ -24,19 +24,23 @@ struct ExternalCa {
 
 impl ExternalCa {
     fn new() -> Self {
-        let [(root_params, root_key), (intermediate_params, key)] =
-            ["root", "intermediate"].map(|name| {
-                let mut params = CertificateParams::default();
-                params.distinguished_name.push(DnType::CommonName, name);
-                params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-                (params, KeyPair::generate().unwrap())
-            });
-        let intermediate_certificate =
-            intermediate_params.signed_by(&key, &Issuer::from_params(&root_params, &root_key));
+        let [
+            (root_params, root_key),
+            (intermediate_params, intermediate_key),
+        ] = ["root", "intermediate"].map(|name| {
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::CommonName, name);
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            (params, KeyPair::generate().unwrap())
+        });
+        let intermediate_certificate = intermediate_params.signed_by(
+            &intermediate_key,
+            &Issuer::from_params(&root_params, &root_key),
+        );
         Self {
             root_pem: root_params.self_signed(&root_key).unwrap().pem(),
             intermediate_pem: intermediate_certificate.unwrap().pem(),
-            issuer: Issuer::new(intermediate_params, key),
+            issuer: Issuer::new(intermediate_params, intermediate_key),
         }
     }
 
@@ -89,15 +93,15 @@ async fn a_cluster_runs_with_certificates_of_another_authority() {
         authority.issue(dir, &format!("node-{id}"), uri, Some(dns));
         let settings = cluster.small_settings::<Raft>(id);
         let state = CommandHistory::default();
-        let started = cluster.start_with(settings, cluster.log_limits(), state);
-        nodes.push(started.await.unwrap());
+        let start_future = cluster.start_with(settings, cluster.log_limits(), state);
+        nodes.push(start_future.await.unwrap());
     }
     let client = cluster.client().unwrap();
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
     session.call("kept").await.unwrap();
     for node in &nodes {
-        let ready = timeout(WAIT_LIMIT, node.wait_until_ready()).await;
-        assert!(ready.unwrap().is_some());
+        let ready_result = timeout(WAIT_LIMIT, node.wait_until_ready()).await;
+        assert!(ready_result.unwrap().is_some());
     }
     for node in nodes {
         node.shutdown().await.unwrap();

@@ -36,13 +36,13 @@ impl Credentials {
         let new_ca_pem = save_as_pem(&ClusterCa::generate(CLUSTER).unwrap());
         let authority = ClusterCa::generate(CLUSTER).unwrap();
         let old_ca_pem = save_as_pem(&authority);
-        let directory = Self {
+        let credentials = Self {
             dir,
             old_ca_pem,
             new_ca_pem,
         };
-        directory.save(&authority.issue(NODE).unwrap());
-        directory
+        credentials.save(&authority.issue(NODE).unwrap());
+        credentials
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -50,48 +50,54 @@ impl Credentials {
     }
 
     fn save(&self, identity: &Identity) {
-        let (certificate, key) = (self.file("node.pem"), self.file("node.key"));
-        identity.save(&certificate, &key).unwrap();
+        let (certificate_file, key_file) = (self.file("node.pem"), self.file("node.key"));
+        identity.save(&certificate_file, &key_file).unwrap();
     }
 
     fn load(&self) -> Result<Identity, NetError> {
-        let (certificate, key) = (self.file("node.pem"), self.file("node.key"));
-        Identity::load(&certificate, &key, &self.file("ca.pem"))
+        let (certificate_file, key_file) = (self.file("node.pem"), self.file("node.key"));
+        Identity::load(&certificate_file, &key_file, &self.file("ca.pem"))
     }
 }
 
 /// Valid ways to save two blocks in one file.
-fn valid_encodings(first: &str, second: &str) -> Vec<(&'static str, Vec<u8>)> {
-    let both = format!("{first}{second}");
+fn valid_encodings(first_block: &str, second_block: &str) -> Vec<(&'static str, Vec<u8>)> {
+    let both_blocks = format!("{first_block}{second_block}");
     let utf16 = |encode_unit: fn(u16) -> [u8; 2]| {
-        let units = std::iter::once(0xfeff).chain(both.encode_utf16());
+        let units = std::iter::once(0xfeff).chain(both_blocks.encode_utf16());
         units.flat_map(encode_unit).collect::<Vec<u8>>()
     };
     vec![
-        ("plain", both.clone().into()),
+        ("plain", both_blocks.clone().into()),
         (
             "no line end between",
-            format!("{}{second}", first.trim_end()).into(),
+            format!("{}{second_block}", first_block.trim_end()).into(),
         ),
-        ("a byte order mark first", format!("\u{feff}{both}").into()),
+        (
+            "a byte order mark first",
+            format!("\u{feff}{both_blocks}").into(),
+        ),
         (
             "a byte order mark between",
-            format!("{first}\u{feff}{second}").into(),
+            format!("{first_block}\u{feff}{second_block}").into(),
         ),
-        ("old Mac line ends", both.replace('\n', "\r").into()),
-        ("Windows line ends", both.replace('\n', "\r\n").into()),
-        ("empty lines", both.replace('\n', "\n\n").into()),
+        ("old Mac line ends", both_blocks.replace('\n', "\r").into()),
+        (
+            "Windows line ends",
+            both_blocks.replace('\n', "\r\n").into(),
+        ),
+        ("empty lines", both_blocks.replace('\n', "\n\n").into()),
         (
             "indented",
-            format!("{first}  {}", second.replace('\n', "\n  ")).into(),
+            format!("{first_block}  {}", second_block.replace('\n', "\n  ")).into(),
         ),
         (
             "blanks at the ends of lines",
-            both.replace('\n', "  \n").into(),
+            both_blocks.replace('\n', "  \n").into(),
         ),
         (
             "remarks",
-            format!("old: until May\n{first}\n# ---- new ----\n{second}").into(),
+            format!("old: until May\n{first_block}\n# ---- new ----\n{second_block}").into(),
         ),
         ("Notepad's Unicode", utf16(u16::to_le_bytes)),
         ("Unicode, big end first", utf16(u16::to_be_bytes)),
@@ -99,54 +105,60 @@ fn valid_encodings(first: &str, second: &str) -> Vec<(&'static str, Vec<u8>)> {
 }
 
 /// Ways in which one of the blocks is lost or corrupt.
-fn damaged_encodings(first: &str, second: &str) -> Vec<(&'static str, String)> {
-    let begin_line = second.lines().next().unwrap();
-    let lines: Vec<_> = second.lines().collect();
+fn damaged_encodings(first_block: &str, second_block: &str) -> Vec<(&'static str, String)> {
+    let begin_line = second_block.lines().next().unwrap();
+    let lines: Vec<_> = second_block.lines().collect();
     vec![
         (
             "cut short",
-            format!("{first}{}", &second[..second.len() / 2]),
+            format!("{first_block}{}", &second_block[..second_block.len() / 2]),
         ),
         (
             "cut inside the first",
-            format!("{}{second}", &first[..first.len() / 2]),
+            format!("{}{second_block}", &first_block[..first_block.len() / 2]),
         ),
         (
             "without its first line",
-            format!("{first}{}", second.split_once('\n').unwrap().1),
+            format!("{first_block}{}", second_block.split_once('\n').unwrap().1),
         ),
         (
             "only its data",
-            format!("{first}{}", lines[1..lines.len() - 1].join("\n")),
+            format!("{first_block}{}", lines[1..lines.len() - 1].join("\n")),
         ),
         (
             "a misspelt first line",
-            format!("{first}{}", second.replacen("-----BEGIN", "----BEGIN", 1)),
+            format!(
+                "{first_block}{}",
+                second_block.replacen("-----BEGIN", "----BEGIN", 1)
+            ),
         ),
         (
             "a letter lost",
-            format!("{first}{}", second.replacen("MI", "M", 1)),
+            format!("{first_block}{}", second_block.replacen("MI", "M", 1)),
         ),
         (
             "another kind",
-            format!("{first}{}", second.replace(&begin_line[11..], "PKCS7-----")),
+            format!(
+                "{first_block}{}",
+                second_block.replace(&begin_line[11..], "PKCS7-----")
+            ),
         ),
     ]
 }
 
 #[test]
 fn a_bundle_of_two_cas_is_read_completely_or_rejected() {
-    let directory = Credentials::new();
-    for (case, bytes) in valid_encodings(&directory.old_ca_pem, &directory.new_ca_pem) {
-        fs::write(directory.file("ca.pem"), bytes).unwrap();
-        let loaded = directory
+    let credentials = Credentials::new();
+    for (case, bytes) in valid_encodings(&credentials.old_ca_pem, &credentials.new_ca_pem) {
+        fs::write(credentials.file("ca.pem"), bytes).unwrap();
+        let loaded_identity = credentials
             .load()
             .unwrap_or_else(|error| panic!("{case}: {error}"));
-        assert_eq!(loaded.trust().len(), 2, "{case}");
+        assert_eq!(loaded_identity.trust().len(), 2, "{case}");
     }
-    for (case, text) in damaged_encodings(&directory.old_ca_pem, &directory.new_ca_pem) {
-        fs::write(directory.file("ca.pem"), text).unwrap();
-        let error = directory.load().expect_err(case).to_string();
+    for (case, text) in damaged_encodings(&credentials.old_ca_pem, &credentials.new_ca_pem) {
+        fs::write(credentials.file("ca.pem"), text).unwrap();
+        let error = credentials.load().expect_err(case).to_string();
         assert!(error.contains("ca.pem, line "), "{case}: {error}");
     }
 }
@@ -165,22 +177,22 @@ fn a_new_crl_omits_a_ca_that_an_earlier_crl_revoked() {
 
 #[test]
 fn a_file_of_two_crls_is_read_completely_or_rejected() {
-    let directory = Credentials::new();
+    let credentials = Credentials::new();
     let crl = || {
-        let authority = ClusterCa::load(directory.dir.path()).unwrap();
+        let authority = ClusterCa::load(credentials.dir.path()).unwrap();
         let revoked_identity = authority.issue(Role::Client).unwrap();
         let crl = authority.revoke(&[&revoked_identity.chain()[0]]).unwrap();
         pem::encode(&pem::Pem::new("X509 CRL", crl.to_vec())).replace("\r\n", "\n")
     };
-    let (first, second) = (crl(), crl());
-    let file = directory.file("revoked.pem");
-    let load = || directory.load().unwrap().with_crl_file(&file);
-    for (case, bytes) in valid_encodings(&first, &second) {
+    let (first_crl, second_crl) = (crl(), crl());
+    let file = credentials.file("revoked.pem");
+    let load = || credentials.load().unwrap().with_crl_file(&file);
+    for (case, bytes) in valid_encodings(&first_crl, &second_crl) {
         fs::write(&file, bytes).unwrap();
-        let loaded = load().unwrap_or_else(|error| panic!("{case}: {error}"));
-        assert_eq!(loaded.revoked().len(), 2, "{case}");
+        let loaded_identity = load().unwrap_or_else(|error| panic!("{case}: {error}"));
+        assert_eq!(loaded_identity.revoked().len(), 2, "{case}");
     }
-    for (case, text) in damaged_encodings(&first, &second) {
+    for (case, text) in damaged_encodings(&first_crl, &second_crl) {
         fs::write(&file, text).unwrap();
         let error = load().expect_err(case).to_string();
         assert!(error.contains("revoked.pem, line "), "{case}: {error}");
@@ -189,23 +201,27 @@ fn a_file_of_two_crls_is_read_completely_or_rejected() {
 
 #[test]
 fn a_certificate_and_its_key_are_read_as_editors_save_them() {
-    let directory = Credentials::new();
+    let credentials = Credentials::new();
     for name in ["node.pem", "node.key"] {
-        let text = fs::read_to_string(directory.file(name)).unwrap();
+        let text = fs::read_to_string(credentials.file(name)).unwrap();
         for (case, bytes) in [
             ("a byte order mark", format!("\u{feff}{text}")),
             ("Windows line ends", text.replace('\n', "\r\n")),
             ("indented", text.replace("\n-", "\n  -")),
             ("no last line end", text.trim_end().to_owned()),
         ] {
-            fs::write(directory.file(name), bytes).unwrap();
-            let loaded = directory.load();
-            assert!(loaded.is_ok(), "{name}, {case}: {}", loaded.unwrap_err());
+            fs::write(credentials.file(name), bytes).unwrap();
+            let load_result = credentials.load();
+            assert!(
+                load_result.is_ok(),
+                "{name}, {case}: {}",
+                load_result.unwrap_err()
+            );
         }
-        fs::write(directory.file(name), &text[..text.len() / 2]).unwrap();
-        let error = directory.load().unwrap_err().to_string();
+        fs::write(credentials.file(name), &text[..text.len() / 2]).unwrap();
+        let error = credentials.load().unwrap_err().to_string();
         assert!(error.contains(&format!("{name}, line 1")), "{error}");
-        fs::write(directory.file(name), text).unwrap();
+        fs::write(credentials.file(name), text).unwrap();
     }
 }
 
@@ -216,15 +232,15 @@ fn openssl_fixture(name: &str) -> PathBuf {
 
 /// Loads files that OpenSSL has written, with a key that only its owner can read.
 fn load_openssl(
-    directory: &Credentials,
-    certificate: &str,
-    key: &str,
+    credentials: &Credentials,
+    certificate_name: &str,
+    key_name: &str,
 ) -> Result<Identity, NetError> {
-    let private_key_file = directory.file(key);
-    fs::copy(openssl_fixture(key), &private_key_file).unwrap();
+    let private_key_file = credentials.file(key_name);
+    fs::copy(openssl_fixture(key_name), &private_key_file).unwrap();
     fs::set_permissions(&private_key_file, fs::Permissions::from_mode(0o600)).unwrap();
     Identity::load(
-        &openssl_fixture(certificate),
+        &openssl_fixture(certificate_name),
         &private_key_file,
         &openssl_fixture("ca.pem"),
     )
@@ -232,16 +248,21 @@ fn load_openssl(
 
 #[tokio::test]
 async fn keys_are_read_in_every_form_that_openssl_writes() {
-    let directory = Credentials::new();
+    let credentials = Credentials::new();
     for key_format in ["sec1", "pkcs1", "pkcs8-ec", "pkcs8-rsa", "pkcs8-ed25519"] {
-        let (pem, key) = (format!("{key_format}.pem"), format!("{key_format}.key"));
-        let identity = load_openssl(&directory, &pem, &key);
+        let (pem_file, key_file) = (format!("{key_format}.pem"), format!("{key_format}.key"));
+        let identity = load_openssl(&credentials, &pem_file, &key_file);
         let identity = identity.unwrap_or_else(|error| panic!("{key_format}: {error}"));
         // The key is saved in its original format, and still works.
-        directory.save(&identity);
-        let saved_files = (directory.file("node.pem"), directory.file("node.key"));
-        let reloaded = Identity::load(&saved_files.0, &saved_files.1, &openssl_fixture("ca.pem"));
-        assert_eq!(reloaded.unwrap().key(), identity.key(), "{key_format}");
+        credentials.save(&identity);
+        let saved_files = (credentials.file("node.pem"), credentials.file("node.key"));
+        let reloaded_identity =
+            Identity::load(&saved_files.0, &saved_files.1, &openssl_fixture("ca.pem"));
+        assert_eq!(
+            reloaded_identity.unwrap().key(),
+            identity.key(),
+            "{key_format}"
+        );
         let bind_result = Endpoint::bind(EndpointConfig {
             node: NodeId(3),
             boot: Default::default(),
@@ -260,7 +281,8 @@ async fn keys_are_read_in_every_form_that_openssl_writes() {
         );
     }
     for key_format in ["encrypted", "encrypted-sec1"] {
-        let error = load_openssl(&directory, "sec1.pem", &format!("{key_format}.key")).unwrap_err();
+        let error =
+            load_openssl(&credentials, "sec1.pem", &format!("{key_format}.key")).unwrap_err();
         let error = error.to_string();
         assert!(error.contains(&format!("{key_format}.key")), "{error}");
         assert!(
@@ -273,24 +295,25 @@ async fn keys_are_read_in_every_form_that_openssl_writes() {
 /// `openssl pkey -outform DER` writes such keys, whose length fits into one byte.
 #[test]
 fn small_keys_are_read_without_pem_too() {
-    let directory = Credentials::new();
+    let credentials = Credentials::new();
     for key_format in ["sec1", "pkcs8-ed25519"] {
-        let (pem, key) = (format!("{key_format}.pem"), format!("{key_format}.key"));
-        let identity = load_openssl(&directory, &pem, &key).unwrap();
+        let (pem_file, key_file) = (format!("{key_format}.pem"), format!("{key_format}.key"));
+        let identity = load_openssl(&credentials, &pem_file, &key_file).unwrap();
         let bytes = identity.key().secret_der();
         assert!(bytes.len() < 130, "{key_format}");
-        let (pem, key) = (openssl_fixture(&pem), directory.file(&key));
-        fs::write(&key, bytes).unwrap();
-        let reloaded = Identity::load(&pem, &key, &openssl_fixture("ca.pem"));
-        let reloaded = reloaded.unwrap_or_else(|error| panic!("{key_format}: {error}"));
-        assert_eq!(reloaded.key(), identity.key(), "{key_format}");
+        let (pem_file, key_file) = (openssl_fixture(&pem_file), credentials.file(&key_file));
+        fs::write(&key_file, bytes).unwrap();
+        let reloaded_identity = Identity::load(&pem_file, &key_file, &openssl_fixture("ca.pem"));
+        let reloaded_identity =
+            reloaded_identity.unwrap_or_else(|error| panic!("{key_format}: {error}"));
+        assert_eq!(reloaded_identity.key(), identity.key(), "{key_format}");
     }
 }
 
 #[test]
 fn a_certificate_that_no_peer_would_accept_is_rejected_with_its_file_and_dates() {
-    let directory = Credentials::new();
-    let authority = ClusterCa::load(directory.dir.path()).unwrap();
+    let credentials = Credentials::new();
+    let authority = ClusterCa::load(credentials.dir.path()).unwrap();
     let now = SystemTime::now();
     for (valid_from, valid_until, expected) in [
         (now - 9 * DAY, now - 2 * DAY, "issue another"),
@@ -299,12 +322,12 @@ fn a_certificate_that_no_peer_would_accept_is_rejected_with_its_file_and_dates()
         (now - 2 * HOUR, now - HOUR, " UTC: issue another"),
         (now + HOUR, now + 2 * HOUR, " UTC: set the clock"),
     ] {
-        directory.save(
+        credentials.save(
             &authority
                 .issue_between(NODE, valid_from, valid_until)
                 .unwrap(),
         );
-        let error = directory.load().unwrap_err();
+        let error = credentials.load().unwrap_err();
         assert!(matches!(error, NetError::NotValidNow { .. }), "{error}");
         let error = error.to_string();
         assert!(
@@ -314,8 +337,8 @@ fn a_certificate_that_no_peer_would_accept_is_rejected_with_its_file_and_dates()
         assert!(error.contains("valid from 20"), "{error}");
     }
     let foreign_ca = ClusterCa::generate(ClusterId(8)).unwrap();
-    directory.save(&foreign_ca.issue(NODE).unwrap());
-    let error = directory.load().unwrap_err();
+    credentials.save(&foreign_ca.issue(NODE).unwrap());
+    let error = credentials.load().unwrap_err();
     assert!(matches!(error, NetError::Unsigned { .. }), "{error}");
     let error = error.to_string();
     assert!(
@@ -323,26 +346,26 @@ fn a_certificate_that_no_peer_would_accept_is_rejected_with_its_file_and_dates()
         "{error}"
     );
 
-    directory.save(&authority.issue(NODE).unwrap());
-    let key = fs::read(directory.file("node.key")).unwrap();
-    directory.save(&authority.issue(NODE).unwrap());
-    fs::write(directory.file("node.key"), key).unwrap();
-    let error = directory.load().unwrap_err();
+    credentials.save(&authority.issue(NODE).unwrap());
+    let key = fs::read(credentials.file("node.key")).unwrap();
+    credentials.save(&authority.issue(NODE).unwrap());
+    fs::write(credentials.file("node.key"), key).unwrap();
+    let error = credentials.load().unwrap_err();
     assert!(matches!(error, NetError::OtherKey { .. }), "{error}");
 }
 
 /// For example, one issued by another program's CA.
 #[test]
 fn a_certificate_without_a_cluster_name_is_rejected_with_its_file_and_the_remedy() {
-    let directory = Credentials::new();
+    let credentials = Credentials::new();
     let foreign_certificate = rcgen::generate_simple_self_signed(["node-3".to_owned()]).unwrap();
-    fs::write(directory.file("node.pem"), foreign_certificate.cert.pem()).unwrap();
+    fs::write(credentials.file("node.pem"), foreign_certificate.cert.pem()).unwrap();
     fs::write(
-        directory.file("node.key"),
+        credentials.file("node.key"),
         foreign_certificate.signing_key.serialize_pem(),
     )
     .unwrap();
-    let error = directory.load().unwrap_err();
+    let error = credentials.load().unwrap_err();
     assert!(matches!(error, NetError::NotOurs(_)), "{error}");
     let error = error.to_string();
     assert!(
@@ -354,30 +377,30 @@ fn a_certificate_without_a_cluster_name_is_rejected_with_its_file_and_the_remedy
 /// During a rotation the file holds two CA certificates, and the one that matches the key signs.
 #[test]
 fn loading_a_ca_selects_the_certificate_that_matches_the_key() {
-    let directory = Credentials::new();
-    let ca_pem = fs::read_to_string(directory.file("ca.pem")).unwrap();
+    let credentials = Credentials::new();
+    let ca_pem = fs::read_to_string(credentials.file("ca.pem")).unwrap();
     for text in [
-        format!("{}{ca_pem}", directory.new_ca_pem),
-        format!("{ca_pem}{}", directory.new_ca_pem),
+        format!("{}{ca_pem}", credentials.new_ca_pem),
+        format!("{ca_pem}{}", credentials.new_ca_pem),
     ] {
-        fs::write(directory.file("ca.pem"), text).unwrap();
-        let authority = ClusterCa::load(directory.dir.path()).unwrap();
-        directory.save(&authority.issue(NODE).unwrap());
-        fs::write(directory.file("ca.pem"), &ca_pem).unwrap();
-        directory.load().unwrap();
+        fs::write(credentials.file("ca.pem"), text).unwrap();
+        let authority = ClusterCa::load(credentials.dir.path()).unwrap();
+        credentials.save(&authority.issue(NODE).unwrap());
+        fs::write(credentials.file("ca.pem"), &ca_pem).unwrap();
+        credentials.load().unwrap();
     }
 }
 
 /// Without the CA's key, no certificate could be renewed.
 #[test]
 fn an_authority_whose_key_is_lost_is_replaced_for_the_same_cluster() {
-    let directory = Credentials::new();
-    let old_ca = ClusterCa::load(directory.dir.path()).unwrap();
-    fs::remove_file(directory.file("ca.key")).unwrap();
-    let new_ca = ClusterCa::replace(directory.dir.path()).unwrap();
-    let replaced_again = ClusterCa::replace(directory.dir.path()).unwrap();
-    assert_eq!(new_ca.certificate(), replaced_again.certificate());
-    let original_identity = directory.load().unwrap();
+    let credentials = Credentials::new();
+    let old_ca = ClusterCa::load(credentials.dir.path()).unwrap();
+    fs::remove_file(credentials.file("ca.key")).unwrap();
+    let new_ca = ClusterCa::replace(credentials.dir.path()).unwrap();
+    let ca_replaced_again = ClusterCa::replace(credentials.dir.path()).unwrap();
+    assert_eq!(new_ca.certificate(), ca_replaced_again.certificate());
+    let original_identity = credentials.load().unwrap();
     assert_eq!(
         original_identity.trust(),
         [old_ca.certificate(), new_ca.certificate()].map(Clone::clone)
@@ -387,14 +410,19 @@ fn an_authority_whose_key_is_lost_is_replaced_for_the_same_cluster() {
             && !new_ca.has_issued(&original_identity.chain()[0])
     );
 
-    let current_ca = ClusterCa::load(directory.dir.path()).unwrap();
-    let (certificate, key) = (directory.file("node.pem"), directory.file("node.key"));
-    current_ca.renew(&certificate, &key, 90 * DAY).unwrap();
-    current_ca.save(directory.dir.path()).unwrap();
-    let renewed = directory.load().unwrap();
-    assert!(new_ca.has_issued(&renewed.chain()[0]));
+    let current_ca = ClusterCa::load(credentials.dir.path()).unwrap();
+    let (certificate_file, key_file) = (credentials.file("node.pem"), credentials.file("node.key"));
+    current_ca
+        .renew(&certificate_file, &key_file, 90 * DAY)
+        .unwrap();
+    current_ca.save(credentials.dir.path()).unwrap();
+    let renewed_identity = credentials.load().unwrap();
+    assert!(new_ca.has_issued(&renewed_identity.chain()[0]));
     assert_eq!(
-        (renewed.name().cluster, renewed.trust().len()),
+        (
+            renewed_identity.name().cluster,
+            renewed_identity.trust().len()
+        ),
         (CLUSTER, 1)
     );
 }
@@ -402,208 +430,234 @@ fn an_authority_whose_key_is_lost_is_replaced_for_the_same_cluster() {
 /// Nodes may already trust the new CA, so generating another would not replace its key.
 #[test]
 fn a_new_authority_stays_when_its_key_cannot_be_read() {
-    let directory = Credentials::new();
-    ClusterCa::replace(directory.dir.path()).unwrap();
-    let (ca_file, key) = (directory.file("ca.pem"), directory.file("ca.key"));
-    let before = [&ca_file, &key].map(|file| fs::read(file).unwrap());
+    let credentials = Credentials::new();
+    ClusterCa::replace(credentials.dir.path()).unwrap();
+    let (ca_file, key_file) = (credentials.file("ca.pem"), credentials.file("ca.key"));
+    let contents_before = [&ca_file, &key_file].map(|file| fs::read(file).unwrap());
     // Copying a key through another file system can widen its permissions.
-    fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
-    let error = ClusterCa::replace(directory.dir.path()).unwrap_err();
+    fs::set_permissions(&key_file, fs::Permissions::from_mode(0o644)).unwrap();
+    let error = ClusterCa::replace(credentials.dir.path()).unwrap_err();
     assert!(matches!(error, NetError::KeyExposed { .. }), "{error}");
-    assert!([&ca_file, &key].map(|file| fs::read(file).unwrap()) == before);
+    assert!([&ca_file, &key_file].map(|file| fs::read(file).unwrap()) == contents_before);
 
-    fs::remove_file(&key).unwrap();
-    symlink("unmounted/ca.key", &key).unwrap();
-    let error = ClusterCa::replace(directory.dir.path())
+    fs::remove_file(&key_file).unwrap();
+    symlink("unmounted/ca.key", &key_file).unwrap();
+    let error = ClusterCa::replace(credentials.dir.path())
         .unwrap_err()
         .to_string();
     assert!(error.contains("mount its disk"), "{error}");
-    assert!(key.is_symlink() && fs::read(&ca_file).unwrap() == before[0]);
+    assert!(key_file.is_symlink() && fs::read(&ca_file).unwrap() == contents_before[0]);
 }
 
 #[test]
 fn a_revoked_key_gets_no_new_certificate() {
-    let directory = Credentials::new();
-    let authority = ClusterCa::load(directory.dir.path()).unwrap();
-    let [leaked, replacement] = [NODE; 2].map(|role| authority.issue(role).unwrap());
-    let (certificate, key) = (directory.file("node.pem"), directory.file("node.key"));
+    let credentials = Credentials::new();
+    let authority = ClusterCa::load(credentials.dir.path()).unwrap();
+    let [leaked_identity, replacement] = [NODE; 2].map(|role| authority.issue(role).unwrap());
+    let (certificate_file, key_file) = (credentials.file("node.pem"), credentials.file("node.key"));
     let assert_rejected = || {
-        let before = fs::read(&certificate).unwrap();
-        let error = authority.renew(&certificate, &key, DAY).unwrap_err();
+        let certificate_before = fs::read(&certificate_file).unwrap();
+        let error = authority
+            .renew(&certificate_file, &key_file, DAY)
+            .unwrap_err();
         assert!(
             matches!(error, NetError::UnusableCertificate { .. }),
             "{error}"
         );
-        assert_eq!(fs::read(&certificate).unwrap(), before);
+        assert_eq!(fs::read(&certificate_file).unwrap(), certificate_before);
     };
-    directory.save(&leaked);
-    let crl = authority.revoke(&[&leaked.chain()[0]]).unwrap();
+    credentials.save(&leaked_identity);
+    let crl = authority.revoke(&[&leaked_identity.chain()[0]]).unwrap();
     let mut crl_text = pem::encode(&pem::Pem::new("X509 CRL", crl.to_vec()));
-    fs::write(directory.file("revoked.pem"), &crl_text).unwrap();
+    fs::write(credentials.file("revoked.pem"), &crl_text).unwrap();
     assert_rejected();
 
     // `certs --replace` was interrupted before it wrote the new key.
-    crl_text.push_str(&fs::read_to_string(&certificate).unwrap());
-    fs::write(directory.file("revoked.pem"), &crl_text).unwrap();
+    crl_text.push_str(&fs::read_to_string(&certificate_file).unwrap());
+    fs::write(credentials.file("revoked.pem"), &crl_text).unwrap();
     replacement
-        .save(&certificate, &directory.file("lost.key"))
+        .save(&certificate_file, &credentials.file("lost.key"))
         .unwrap();
     assert_rejected();
 
-    directory.save(&replacement);
-    authority.renew(&certificate, &key, DAY).unwrap();
+    credentials.save(&replacement);
+    authority.renew(&certificate_file, &key_file, DAY).unwrap();
 }
 
 /// An expired certificate is reissued for the same key, and the cluster keeps working.
 #[test]
 fn a_certificate_is_renewed_for_the_key_that_its_holder_has() {
-    let directory = Credentials::new();
-    let authority = ClusterCa::load(directory.dir.path()).unwrap();
+    let credentials = Credentials::new();
+    let authority = ClusterCa::load(credentials.dir.path()).unwrap();
     let now = SystemTime::now();
-    let expired = authority
+    let expired_identity = authority
         .issue_between(NODE, now - 9 * DAY, now - DAY)
         .unwrap();
-    directory.save(&expired);
-    assert!(directory.load().is_err());
-    let (certificate, key) = (directory.file("node.pem"), directory.file("node.key"));
-    let name = authority.renew(&certificate, &key, 9 * DAY).unwrap();
+    credentials.save(&expired_identity);
+    assert!(credentials.load().is_err());
+    let (certificate_file, key_file) = (credentials.file("node.pem"), credentials.file("node.key"));
+    let name = authority
+        .renew(&certificate_file, &key_file, 9 * DAY)
+        .unwrap();
     assert!(name.not_after > now + 8 * DAY);
-    let renewed = directory.load().unwrap();
-    assert_eq!((renewed.name().role, renewed.key()), (NODE, expired.key()));
+    let renewed_identity = credentials.load().unwrap();
+    assert_eq!(
+        (renewed_identity.name().role, renewed_identity.key()),
+        (NODE, expired_identity.key())
+    );
 
     let foreign_ca = ClusterCa::generate(ClusterId(8)).unwrap();
-    let error = foreign_ca.renew(&certificate, &key, DAY).unwrap_err();
+    let error = foreign_ca
+        .renew(&certificate_file, &key_file, DAY)
+        .unwrap_err();
     assert!(matches!(error, NetError::WrongIdentity { .. }), "{error}");
 }
 
 #[test]
 fn a_certificate_in_one_file_with_its_key_and_others_is_renewed_and_replaced_there() {
-    let directory = Credentials::new();
-    let authority = ClusterCa::load(directory.dir.path()).unwrap();
-    let (file, link) = (directory.file("node.pem"), directory.file("node.key"));
-    let [certificate, key] = [&file, &link].map(|file| fs::read_to_string(file).unwrap());
-    fs::write(&file, format!("{key}{certificate}{}", directory.new_ca_pem)).unwrap();
+    let credentials = Credentials::new();
+    let authority = ClusterCa::load(credentials.dir.path()).unwrap();
+    let (file, key_symlink) = (credentials.file("node.pem"), credentials.file("node.key"));
+    let [certificate, key] = [&file, &key_symlink].map(|file| fs::read_to_string(file).unwrap());
+    fs::write(
+        &file,
+        format!("{key}{certificate}{}", credentials.new_ca_pem),
+    )
+    .unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
-    fs::remove_file(&link).unwrap();
-    symlink("node.pem", &link).unwrap();
-    let before = directory.load().unwrap();
-    assert_eq!(before.chain().len(), 2);
+    fs::remove_file(&key_symlink).unwrap();
+    symlink("node.pem", &key_symlink).unwrap();
+    let original_identity = credentials.load().unwrap();
+    assert_eq!(original_identity.chain().len(), 2);
 
-    authority.renew(&file, &link, 90 * DAY).unwrap();
-    let renewed = directory.load().unwrap();
-    assert_eq!(renewed.key(), before.key());
-    assert_ne!(renewed.chain()[0], before.chain()[0]);
-    assert_eq!(renewed.chain()[1..], before.chain()[1..]);
+    authority.renew(&file, &key_symlink, 90 * DAY).unwrap();
+    let renewed_identity = credentials.load().unwrap();
+    assert_eq!(renewed_identity.key(), original_identity.key());
+    assert_ne!(renewed_identity.chain()[0], original_identity.chain()[0]);
+    assert_eq!(
+        renewed_identity.chain()[1..],
+        original_identity.chain()[1..]
+    );
 
     // Simulate `cargo xtask certs DIR --replace NAME`.
     let replacement = authority.issue(NODE).unwrap();
-    directory.save(&replacement);
-    assert_eq!(directory.load().unwrap().key(), replacement.key());
-    assert!(link.is_symlink());
+    credentials.save(&replacement);
+    assert_eq!(credentials.load().unwrap().key(), replacement.key());
+    assert!(key_symlink.is_symlink());
 
     // The symlink dangles until the certificate is written.
     fs::remove_file(&file).unwrap();
-    directory.save(&replacement);
-    assert_eq!(directory.load().unwrap().key(), replacement.key());
+    credentials.save(&replacement);
+    assert_eq!(credentials.load().unwrap().key(), replacement.key());
 }
 
 /// A node that runs as another user must be able to read the files that root renews.
 #[test]
 fn a_renewed_file_has_the_owner_and_the_mode_of_the_old_one() {
-    let directory = Credentials::new();
-    let authority = ClusterCa::load(directory.dir.path()).unwrap();
-    let (file, key) = (directory.file("node.pem"), directory.file("node.key"));
-    let both = [&file, &key].map(|file| fs::read_to_string(file).unwrap());
-    fs::write(&file, both.concat()).unwrap();
+    let credentials = Credentials::new();
+    let authority = ClusterCa::load(credentials.dir.path()).unwrap();
+    let (file, key_file) = (credentials.file("node.pem"), credentials.file("node.key"));
+    let file_contents = [&file, &key_file].map(|file| fs::read_to_string(file).unwrap());
+    fs::write(&file, file_contents.concat()).unwrap();
     // The file's group reads the certificate here, and has the key in the other file.
     fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
-    for file in [&file, &key] {
+    for file in [&file, &key_file] {
         // Only root can change the owner. For other users it stays the same anyway.
         let _ = chown(file, Some(7), Some(8));
     }
     let permissions = || {
-        [&file, &key].map(|file| {
+        [&file, &key_file].map(|file| {
             let metadata = fs::metadata(file).unwrap();
             (metadata.uid(), metadata.gid(), metadata.mode())
         })
     };
-    let before = permissions();
-    authority.renew(&file, &key, 90 * DAY).unwrap();
-    assert_eq!(permissions(), before);
-    directory.save(&authority.issue(NODE).unwrap());
-    assert_eq!(permissions()[1], before[1]);
+    let permissions_before = permissions();
+    authority.renew(&file, &key_file, 90 * DAY).unwrap();
+    assert_eq!(permissions(), permissions_before);
+    credentials.save(&authority.issue(NODE).unwrap());
+    assert_eq!(permissions()[1], permissions_before[1]);
 }
 
 /// With a fast clock, a certificate that every node accepts would be replaced by one that is not
 /// valid yet.
 #[test]
 fn renewal_keeps_the_original_not_before_date() {
-    let directory = Credentials::new();
-    let authority = ClusterCa::load(directory.dir.path()).unwrap();
+    let credentials = Credentials::new();
+    let authority = ClusterCa::load(credentials.dir.path()).unwrap();
     let now = SystemTime::now();
     let (valid_from, valid_until) = (now - 60 * DAY, now + 29 * DAY);
-    directory.save(
+    credentials.save(
         &authority
             .issue_between(NODE, valid_from, valid_until)
             .unwrap(),
     );
     let not_before = || {
-        let identity = directory.load().unwrap();
-        let (_, parsed) = X509Certificate::from_der(&identity.chain()[0]).unwrap();
-        parsed.validity().not_before
+        let identity = credentials.load().unwrap();
+        let (_, parsed_certificate) = X509Certificate::from_der(&identity.chain()[0]).unwrap();
+        parsed_certificate.validity().not_before
     };
-    let before = not_before();
-    let (certificate, key) = (directory.file("node.pem"), directory.file("node.key"));
-    let name = authority.renew(&certificate, &key, 90 * DAY).unwrap();
+    let original_not_before = not_before();
+    let (certificate_file, key_file) = (credentials.file("node.pem"), credentials.file("node.key"));
+    let name = authority
+        .renew(&certificate_file, &key_file, 90 * DAY)
+        .unwrap();
     assert!(name.not_after > valid_until + 50 * DAY);
-    assert_eq!(not_before(), before);
+    assert_eq!(not_before(), original_not_before);
 }
 
 /// Otherwise valid certificates would be replaced by expired ones, and all nodes would reject each
 /// other.
 #[test]
 fn a_clock_that_is_behind_renews_nothing() {
-    let directory = Credentials::new();
-    let authority = ClusterCa::load(directory.dir.path()).unwrap();
-    let (certificate, key) = (directory.file("node.pem"), directory.file("node.key"));
+    let credentials = Credentials::new();
+    let authority = ClusterCa::load(credentials.dir.path()).unwrap();
+    let (certificate_file, key_file) = (credentials.file("node.pem"), credentials.file("node.key"));
     let assert_renewal_is_rejected = || {
-        let before = fs::read(&certificate).unwrap();
-        let error = authority.renew(&certificate, &key, 90 * DAY).unwrap_err();
+        let certificate_before = fs::read(&certificate_file).unwrap();
+        let error = authority
+            .renew(&certificate_file, &key_file, 90 * DAY)
+            .unwrap_err();
         assert!(matches!(error, NetError::ClockBehind { .. }), "{error}");
         assert!(error.to_string().contains("set the clock"), "{error}");
-        assert_eq!(fs::read(&certificate).unwrap(), before);
-        assert!(!directory.file("node.old.pem").exists());
+        assert_eq!(fs::read(&certificate_file).unwrap(), certificate_before);
+        assert!(!credentials.file("node.old.pem").exists());
     };
     let now = SystemTime::now();
-    let not_yet_valid = authority.issue_between(NODE, now + 10 * DAY, now + 100 * DAY);
-    directory.save(&not_yet_valid.unwrap());
+    let future_identity = authority.issue_between(NODE, now + 10 * DAY, now + 100 * DAY);
+    credentials.save(&future_identity.unwrap());
     assert_renewal_is_rejected();
 
     // A renewed certificate keeps its original start date.
-    directory.save(&authority.issue(NODE).unwrap());
-    let dir = fs::File::open(directory.dir.path()).unwrap();
+    credentials.save(&authority.issue(NODE).unwrap());
+    let dir = fs::File::open(credentials.dir.path()).unwrap();
     dir.set_modified(now + 10 * DAY).unwrap();
     assert_renewal_is_rejected();
     // Some clock skew between machines is tolerated.
     dir.set_modified(now + DAY / 24).unwrap();
-    authority.renew(&certificate, &key, 90 * DAY).unwrap();
+    authority
+        .renew(&certificate_file, &key_file, 90 * DAY)
+        .unwrap();
 }
 
 #[test]
 fn a_cluster_directory_renews_its_own_certificates() {
-    let directory = Credentials::new();
-    let dir = directory.file("cluster");
+    let credentials = Credentials::new();
+    let dir = credentials.file("cluster");
     let cluster = ClusterDir::open_or_create(&dir, &["127.0.0.1:1".parse().unwrap()]).unwrap();
     let authority = ClusterCa::load(&dir).unwrap();
     let now = SystemTime::now();
-    let expired = authority
+    let expired_identity = authority
         .issue_between(Role::Client, now - 9 * DAY, now - DAY)
         .unwrap();
-    expired
+    expired_identity
         .save(&dir.join("client.pem"), &dir.join("client.key"))
         .unwrap();
-    let renewed = cluster.identity(Role::Client).unwrap();
-    assert!(renewed.name().not_after > now + 80 * DAY);
-    let reloaded = cluster.identity(Role::Client).unwrap();
-    assert_eq!(reloaded.chain(), renewed.chain(), "there is time");
+    let renewed_identity = cluster.identity(Role::Client).unwrap();
+    assert!(renewed_identity.name().not_after > now + 80 * DAY);
+    let reloaded_identity = cluster.identity(Role::Client).unwrap();
+    assert_eq!(
+        reloaded_identity.chain(),
+        renewed_identity.chain(),
+        "there is time"
+    );
 }

@@ -102,8 +102,8 @@ impl GrownCluster {
     }
 
     fn format(&self, id: NodeId) -> DiskId {
-        let cluster = self.dir.identity(Role::Operator).unwrap().name().cluster;
-        node::init(&self.dir.data(id), cluster, id).unwrap()
+        let cluster_id = self.dir.identity(Role::Operator).unwrap().name().cluster;
+        node::init(&self.dir.data(id), cluster_id, id).unwrap()
     }
 
     async fn write(&self) {
@@ -204,7 +204,7 @@ fn a_readmitted_initial_member_does_not_lead_alone_from_an_old_snapshot() {
         Some(NodeBug::UnnamedGroupZero)
     ));
     assert_eq!(
-        HOSTED_GROUP_CASES.map(|hosted| check_serves(hosted, None)),
+        HOSTED_GROUP_CASES.map(|hosted_case| check_serves(hosted_case, None)),
         [false; 3]
     );
 }
@@ -237,7 +237,7 @@ fn a_blank_initial_member_does_not_serve_beside_later_members() {
         (true, true)
     );
     assert_eq!(
-        HOSTED_GROUP_CASES.map(|hosted| check_serves(hosted, None)),
+        HOSTED_GROUP_CASES.map(|hosted_case| check_serves(hosted_case, None)),
         [(false, false); 3]
     );
 }

@@ -42,7 +42,7 @@ fn a_peer_learns_of_a_restart_immediately() {
     let mut node_2 = second_runtime.block_on(async { start(second_boot_config) });
     observer_runtime.block_on(async {
         // A protocol sends heartbeats all the time, and the next one reaches the restarted node.
-        let detected = tokio::time::timeout(WAIT_LIMIT, async {
+        let detection = tokio::time::timeout(WAIT_LIMIT, async {
             while node_1.unreachable_rx.try_recv().is_err() {
                 node_1.peers.send(NodeId(2), Message::Beat { number: 1 });
                 node_1.peers.flush();
@@ -50,7 +50,7 @@ fn a_peer_learns_of_a_restart_immediately() {
             }
         });
         assert!(
-            detected.await.is_ok(),
+            detection.await.is_ok(),
             "the old connection is still believed in"
         );
         node_1.wait_for_connection(2).await;

@@ -59,14 +59,17 @@ fn follower_reads_and_the_snapshot_interval_apply_to_a_state_machine() {
         session.call(kv::put(b"key", &[0; 2000])).await.unwrap();
         tokio::time::sleep(Duration::from_secs(2)).await;
         for node in &nodes {
-            let read = client
+            let read_result = client
                 .read_at(
                     node.id(),
                     kv::encode(&kv::Operation::Get { key: "key".into() }),
                     TIMEOUT,
                 )
                 .await;
-            assert!(matches!(read, Ok(Answer::Done(_))), "{read:?}");
+            assert!(
+                matches!(read_result, Ok(Answer::Done(_))),
+                "{read_result:?}"
+            );
             assert!(node.snapshots().kept > 0, "{node:?}");
         }
     });

@@ -68,8 +68,8 @@ fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
             },
         );
         let settings = cluster.settings::<Raft>(node_1).unwrap();
-        let started = cluster.start_with(settings, limits, initial_state.clone());
-        let initial_member = started.await.unwrap();
+        let start_future = cluster.start_with(settings, limits, initial_state.clone());
+        let initial_member = start_future.await.unwrap();
         let client = cluster.client().unwrap();
         let mut sessions = Vec::new();
         for _ in 0..3 {
@@ -155,8 +155,8 @@ fn an_initial_member_that_starts_late_adopts_the_groups_limit() {
                 ..cluster.log_limits()
             };
             let settings = cluster.settings::<Raft>(node).unwrap();
-            let started = cluster.start_with(settings, limits, AppliedCommands::default());
-            nodes.push(started.await.unwrap());
+            let start_future = cluster.start_with(settings, limits, AppliedCommands::default());
+            nodes.push(start_future.await.unwrap());
         }
         until("the group has begun", || {
             has_limit_of_two(NodeId(1)) && has_limit_of_two(NodeId(2))
@@ -187,8 +187,8 @@ fn a_new_group_with_round_trips_of_more_than_a_second_gets_a_leader() {
         let cluster = TestDir::new(3);
         let mut nodes = Vec::new();
         for node in 1..=3 {
-            let started = cluster.start::<Raft, _>(NodeId(node), AppliedCommands::default());
-            nodes.push(started.await.unwrap());
+            let start_future = cluster.start::<Raft, _>(NodeId(node), AppliedCommands::default());
+            nodes.push(start_future.await.unwrap());
         }
         // Elections take many round trips.
         let election = tokio::time::timeout(4 * WAIT_LIMIT, async {

@@ -128,9 +128,9 @@ fn a_rejection_after_an_attempt_of_unknown_outcome_does_not_rule_out_execution()
         // Enough for the second attempt.
         session.patience = Duration::from_secs(2);
         let result = session.call("a long command").await;
-        let expired = Refusal::SessionExpired;
+        let expired_refusal = Refusal::SessionExpired;
         let may_have_executed =
-            matches!(&result, Err(SessionError::Refused(why)) if *why == expired);
+            matches!(&result, Err(SessionError::Refused(refusal)) if *refusal == expired_refusal);
         assert!(may_have_executed, "{result:?}");
         session.patience = WAIT_LIMIT;
         let second_result = session.call("another").await;
@@ -161,7 +161,7 @@ fn all_steps_of_a_pooled_call_have_one_deadline() {
         let sessions = client.session_pool_with(options);
         tokio::select! {
             biased;
-            called = sessions.call("a command") => assert!(called.is_err()),
+            call_result = sessions.call("a command") => assert!(call_result.is_err()),
             () = sleep(2 * TIMEOUT) => panic!("the call exceeded its deadline"),
         }
     });

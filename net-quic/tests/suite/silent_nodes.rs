@@ -70,10 +70,14 @@ fn at_a_silent_node_a_write_ends_as_unknown_and_a_read_is_resent() {
         let mut session = client.session(WAIT_LIMIT).await.unwrap();
         drop_client_packets(&links[0]);
         let started_at = Instant::now();
-        let (write, read) = tokio::join!(session.call("put"), client.read("get", WAIT_LIMIT));
+        let (write_result, read_result) =
+            tokio::join!(session.call("put"), client.read("get", WAIT_LIMIT));
         assert!(started_at.elapsed() < ms(350), "{:?}", started_at.elapsed());
-        assert!(matches!(write, Err(SessionError::Unknown)), "{write:?}");
-        assert_eq!(read.unwrap()[..], [2]);
+        assert!(
+            matches!(write_result, Err(SessionError::Unknown)),
+            "{write_result:?}"
+        );
+        assert_eq!(read_result.unwrap()[..], [2]);
         assert_eq!(nodes[1].count(Counter::Calls), 1, "the write was resent");
         assert_eq!(session.call("put").await.unwrap()[..], [2]);
     });
@@ -103,8 +107,8 @@ fn a_write_outlasts_a_failure_of_the_clients_own_network() {
             sleep(ms(1_000)).await;
             links[0].command("clear").unwrap();
         };
-        let (write, ()) = tokio::join!(session.call("put"), repair);
-        assert_eq!(write.unwrap()[..], [1]);
+        let (write_result, ()) = tokio::join!(session.call("put"), repair);
+        assert_eq!(write_result.unwrap()[..], [1]);
     });
 }
 

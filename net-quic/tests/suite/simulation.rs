@@ -39,38 +39,39 @@ fn run_writes_under_faults(simulation: &Simulation) -> Outcome<Index> {
 #[test]
 #[cfg_attr(not(tokio_unstable), ignore = "needs `--cfg tokio_unstable`")]
 fn a_seed_replays_exactly_whether_or_not_it_is_traced() {
-    let traced = Simulation::new(1).traced(true);
-    let [first, second] = [(); 2].map(|()| run_writes_under_faults(&traced));
-    assert!(first.result.unwrap() > Index(30));
-    assert_eq!(first.trace, second.trace);
+    let traced_simulation = Simulation::new(1).traced(true);
+    let [first_outcome, second_outcome] =
+        [(); 2].map(|()| run_writes_under_faults(&traced_simulation));
+    assert!(first_outcome.result.unwrap() > Index(30));
+    assert_eq!(first_outcome.trace, second_outcome.trace);
     assert!(
-        first
+        first_outcome
             .trace
             .iter()
             .any(|line| line.contains("this node leads"))
     );
-    assert!(!first.faults.is_empty());
-    assert_eq!(first.digest, second.digest);
+    assert!(!first_outcome.faults.is_empty());
+    assert_eq!(first_outcome.digest, second_outcome.digest);
     assert_eq!(
-        first.digest,
+        first_outcome.digest,
         run_writes_under_faults(&Simulation::new(1)).digest
     );
     assert_ne!(
-        first.digest,
+        first_outcome.digest,
         run_writes_under_faults(&Simulation::new(2)).digest
     );
 }
 
-/// Writes two files, of which only `synced` is made durable. Then injects `fault` and returns both.
+/// Writes two files, of which only `synced_file` is made durable. Then injects `fault` and returns both.
 fn files_after_fault(seed: u64, fault: Fault) -> [Option<Vec<u8>>; 2] {
     Simulation::new(seed).check(async move |world| {
         world.install(MACHINE, async |node| {
             let (files, root) = (platform::files(), node.world().root());
-            let synced = files.create(&root.join("synced"))?;
-            synced.write_at(&[1; 1024], 0)?;
-            synced.sync()?;
+            let synced_file = files.create(&root.join("synced"))?;
+            synced_file.write_at(&[1; 1024], 0)?;
+            synced_file.sync()?;
             files.sync_dir(root)?;
-            synced.write_at(&[2; 1024], 0)?;
+            synced_file.write_at(&[2; 1024], 0)?;
             files.create(&root.join("unsynced"))?.write_at(&[3], 0)?;
             pending().await
         });
@@ -94,9 +95,9 @@ fn a_killed_process_keeps_its_unsynced_writes_and_a_power_loss_may_lose_any_of_t
     );
     let (mut sector_outcomes, mut unsynced_outcomes) = (BTreeSet::new(), BTreeSet::new());
     for seed in 0..60 {
-        let [synced, unsynced] = files_after_fault(seed, Fault::Powerloss);
-        sector_outcomes.insert(synced.map(|bytes| (bytes[0], bytes[512])));
-        unsynced_outcomes.insert(unsynced);
+        let [synced_contents, unsynced_contents] = files_after_fault(seed, Fault::Powerloss);
+        sector_outcomes.insert(synced_contents.map(|bytes| (bytes[0], bytes[512])));
+        unsynced_outcomes.insert(unsynced_contents);
     }
     assert_eq!(
         sector_outcomes,
@@ -238,12 +239,12 @@ fn a_node_saves_the_disks_of_its_peers_once_its_own_disk_has_room_again() {
             let mut disks = Vec::new();
             for id in nodes {
                 // A bootstrap in which no operator names the disks.
-                let cluster = dir.identity(Role::Node(id)).unwrap().name().cluster;
+                let cluster_id = dir.identity(Role::Node(id)).unwrap().name().cluster;
                 fs::remove_dir_all(dir.data(id)).unwrap();
-                disks.push(node::init(&dir.data(id), cluster, id).unwrap());
+                disks.push(node::init(&dir.data(id), cluster_id, id).unwrap());
                 let dir = dir.clone();
                 world.install(id, async move |_| {
-                    let _running: Box<dyn Any> = match is_host {
+                    let _running_node: Box<dyn Any> = match is_host {
                         true => Box::new(dir.start_host(dir.host_settings(id)?).await?),
                         false => Box::new(dir.start::<Raft, _>(id, KeyValue::default()).await?),
                     };
@@ -286,16 +287,16 @@ fn a_certificate_is_renewed_soon_after_the_clock_jumps_towards_its_expiry() {
     Simulation::new(1).check(async |world| {
         let cluster = TestCluster::start::<Raft, _>(&world, 1, |_, _| KeyValue::default());
         cluster.leader().await;
-        let certificate = || fs::read(world.root().join("cluster/node-1.pem")).unwrap();
-        let original_certificate = certificate();
+        let read_certificate = || fs::read(world.root().join("cluster/node-1.pem")).unwrap();
+        let original_certificate = read_certificate();
         sleep(Duration::from_secs(35)).await;
-        assert_eq!(certificate(), original_certificate);
+        assert_eq!(read_certificate(), original_certificate);
         world.inject(&Fault::Skew {
             target: Target::Node(MACHINE),
             by: net_quic::VALIDITY - Duration::from_secs(24 * 3600),
             behind: false,
         });
         sleep(Duration::from_secs(35)).await;
-        assert_ne!(certificate(), original_certificate);
+        assert_ne!(read_certificate(), original_certificate);
     });
 }

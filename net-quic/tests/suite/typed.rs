@@ -41,11 +41,11 @@ impl IndexedApplication for Journal {
 #[tokio::test]
 async fn concurrent_commands_get_distinct_indexes_that_survive_a_restart() {
     let mut cluster = TestCluster::<Raft, _>::start(1, |_, _| Typed(Journal::default())).await;
-    let journal = cluster.dir().client().unwrap().typed::<Journal>(WAIT_LIMIT);
+    let journal_client = cluster.dir().client().unwrap().typed::<Journal>(WAIT_LIMIT);
     let mut calls = JoinSet::new();
     for _ in 0..8 {
-        let journal = journal.clone();
-        calls.spawn(async move { journal.call(&Command::Append).await.unwrap().0 });
+        let journal_client = journal_client.clone();
+        calls.spawn(async move { journal_client.call(&Command::Append).await.unwrap().0 });
     }
     let mut indexes = calls.join_all().await;
     indexes.sort_unstable();
@@ -53,17 +53,17 @@ async fn concurrent_commands_get_distinct_indexes_that_survive_a_restart() {
 
     cluster.stop(NodeId(1)).await;
     cluster.run(NodeId(1)).await;
-    let (applied, replayed_indexes) = journal.read(&()).await.unwrap();
+    let (applied_index, replayed_indexes) = journal_client.read(&()).await.unwrap();
     assert_eq!(replayed_indexes, indexes);
-    assert!(applied >= indexes[7], "{applied} {indexes:?}");
+    assert!(applied_index >= indexes[7], "{applied_index} {indexes:?}");
 }
 
 #[tokio::test]
 async fn a_command_is_applied_once_and_errors_tell_whether_it_may_have_been() {
     let cluster = TestCluster::<Raft, _>::start(1, |_, _| Typed(Journal::default())).await;
     let client = cluster.dir().client().unwrap();
-    let journal = client.typed::<Journal>(WAIT_LIMIT);
-    let mut session = journal.session().await.unwrap();
+    let journal_client = client.typed::<Journal>(WAIT_LIMIT);
+    let mut session = journal_client.session().await.unwrap();
     let is_nothing_to_repeat = |result| matches!(result, Err(TypedCallError::NothingToRepeat));
     assert!(is_nothing_to_repeat(session.repeat().await));
     let first_reply = session.call(&Command::Append).await.unwrap();
@@ -98,8 +98,8 @@ async fn a_command_is_applied_once_and_errors_tell_whether_it_may_have_been() {
         .unwrap_err();
     let is_rejected = matches!(error, TypedCallError::Encoding(TypedError::Refused(_)));
     assert!(is_rejected, "{error}");
-    assert_eq!(journal.read(&()).await.unwrap().1.len(), 2);
+    assert_eq!(journal_client.read(&()).await.unwrap().1.len(), 2);
     let error = mismatched_client.call(&"Append".into()).await.unwrap_err();
     assert!(error.is_unknown(), "{error}");
-    assert_eq!(journal.read(&()).await.unwrap().1.len(), 3);
+    assert_eq!(journal_client.read(&()).await.unwrap().1.len(), 3);
 }

@@ -22,11 +22,11 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Saves the identity and loads it again.
 fn save_and_load(directory: &TempDir, identity: &Identity) -> Result<Identity, NetError> {
-    let [certificate, key, ca] =
+    let [certificate_file, key_file, ca_file] =
         ["node.pem", "node.key", "ca.pem"].map(|name| directory.path().join(name));
-    identity.save(&certificate, &key).unwrap();
-    write_pem(&ca, "CERTIFICATE", &identity.trust()[0]);
-    Identity::load(&certificate, &key, &ca)
+    identity.save(&certificate_file, &key_file).unwrap();
+    write_pem(&ca_file, "CERTIFICATE", &identity.trust()[0]);
+    Identity::load(&certificate_file, &key_file, &ca_file)
 }
 
 fn write_pem(file: &Path, label: &str, der: &[u8]) {
@@ -38,20 +38,23 @@ type ParamsEdit = fn(&mut CertificateParams, &mut CertificateParams);
 
 /// Node 1's identity from an external CA.
 fn external_identity(edit: ParamsEdit) -> Identity {
-    let (mut ca, mut leaf) = (CertificateParams::default(), CertificateParams::default());
-    ca.distinguished_name.push(DnType::CommonName, "root");
-    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let (mut ca_params, mut leaf_params) =
+        (CertificateParams::default(), CertificateParams::default());
+    ca_params
+        .distinguished_name
+        .push(DnType::CommonName, "root");
+    ca_params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let uri = format!("consensus://{CLUSTER}/node/1");
     let dns = format!("n1.{CLUSTER}.consensus.invalid");
-    leaf.subject_alt_names = vec![
+    leaf_params.subject_alt_names = vec![
         SanType::URI(uri.try_into().unwrap()),
         SanType::DnsName(dns.try_into().unwrap()),
     ];
-    leaf.extended_key_usages = vec![Usage::ServerAuth, Usage::ClientAuth];
-    edit(&mut ca, &mut leaf);
+    leaf_params.extended_key_usages = vec![Usage::ServerAuth, Usage::ClientAuth];
+    edit(&mut ca_params, &mut leaf_params);
     let [ca_key, key] = [(); 2].map(|()| KeyPair::generate().unwrap());
-    let certificate = leaf.signed_by(&key, &Issuer::from_params(&ca, &ca_key));
-    let root = ca.self_signed(&ca_key).unwrap().into();
+    let certificate = leaf_params.signed_by(&key, &Issuer::from_params(&ca_params, &ca_key));
+    let root = ca_params.self_signed(&ca_key).unwrap().into();
     let key = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
     Identity::new(vec![certificate.unwrap().into()], key, vec![root]).unwrap()
 }
@@ -131,8 +134,9 @@ fn a_revocation_list_that_breaks_handshakes_is_not_loaded() {
     let error = load(&crl).unwrap_err().to_string();
     assert!(error.contains("line 1: the list's signature"), "{error}");
 
-    let version_1 = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/openssl/crl-version-1.pem");
-    let error = identity.with_crl_file(&version_1).unwrap_err();
+    let version_1_crl_file =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/openssl/crl-version-1.pem");
+    let error = identity.with_crl_file(&version_1_crl_file).unwrap_err();
     assert!(error.to_string().contains("`crlnumber`"), "{error}");
 }
 
@@ -190,8 +194,8 @@ async fn a_new_certificate_is_used_only_once_the_peers_accept_it() {
     node_1.wait_for_connection(2).await;
     node_2.wait_for_connection(1).await;
     let [identity_1, identity_2] = [1, 2].map(|id| {
-        let issued = new_ca.issue_between(Role::Node(NodeId(id)), now - DAY, now + DAY);
-        issued.unwrap()
+        let issue_result = new_ca.issue_between(Role::Node(NodeId(id)), now - DAY, now + DAY);
+        issue_result.unwrap()
     });
     let uses_new_certificate = |node: &Node| node.endpoint.certificate_expires() <= DAY;
 
@@ -208,13 +212,13 @@ async fn a_new_certificate_is_used_only_once_the_peers_accept_it() {
     assert!(uses_new_certificate(&node_1) && uses_new_certificate(&node_2));
 
     // Only the peer has the list, and TLS does not apply it, because its issuer is another CA.
-    let renewed = new_ca.issue(NODE_1).unwrap();
-    let crl = old_ca.revoke(&[&renewed.chain()[0]]).unwrap();
+    let renewed_identity = new_ca.issue(NODE_1).unwrap();
+    let crl = old_ca.revoke(&[&renewed_identity.chain()[0]]).unwrap();
     node_2
         .endpoint
         .reload(&identity_2.revoking(vec![crl]))
         .unwrap();
-    let error = reload_with_retries(&node_1, &renewed)
+    let error = reload_with_retries(&node_1, &renewed_identity)
         .await
         .unwrap_err()
         .to_string();

@@ -61,25 +61,25 @@ fn measure(load: Load) -> Measurement {
     for node in 0..load.nodes {
         world.start(node.into()).unwrap();
     }
-    let clients = load.proposers as u64;
-    for client in 0..clients {
+    let client_count = load.proposers as u64;
+    for client in 0..client_count {
         world.call_at(Time::ZERO + load.round_trip * client as u32 / 3, client);
     }
-    let (mut calls, mut completed) = (0_u64, 0);
+    let (mut call_count, mut completed_count) = (0_u64, 0);
     let mut writes_by_client = vec![0.0; load.proposers];
-    let mut start = (world.now(), world.counts());
-    while completed < WARM_UP_WRITES + WRITES {
+    let mut measurement_start = (world.now(), world.counts());
+    while completed_count < WARM_UP_WRITES + WRITES {
         assert!(
             world.next().unwrap() < Time::ZERO + 10_000 * load.round_trip,
             "{load:?}"
         );
         if let Step::Called(client) = world.step().unwrap() {
-            calls += 1;
-            let key = if load.has_new_keys { calls } else { 0 };
+            call_count += 1;
+            let key = if load.has_new_keys { call_count } else { 0 };
             let call = Call {
-                id: CallId(calls * clients + client),
+                id: CallId(call_count * client_count + client),
                 client: ClientId(client.into()),
-                sequence: Sequence(calls),
+                sequence: Sequence(call_count),
                 body: kv::encode(&kv::Operation::Put {
                     key: key.to_string().into(),
                     value: vec![7; VALUE_BYTES].into(),
@@ -92,19 +92,22 @@ fn measure(load: Load) -> Measurement {
                 matches!(response, Answer::Done(_)),
                 "{load:?}: {response:?}"
             );
-            completed += 1;
-            match completed <= WARM_UP_WRITES {
-                true => start = (world.now(), world.counts()),
-                false => writes_by_client[(id % clients) as usize] += 1.0,
+            completed_count += 1;
+            match completed_count <= WARM_UP_WRITES {
+                true => measurement_start = (world.now(), world.counts()),
+                false => writes_by_client[(id % client_count) as usize] += 1.0,
             }
-            world.call_at(world.now() + Duration::from_micros(200), id % clients);
+            world.call_at(world.now() + Duration::from_micros(200), id % client_count);
         }
     }
     let sum_of_squares: f64 = writes_by_client.iter().map(|count| count * count).sum();
     Measurement {
-        round_trips: world.now().since(start.0).div_duration_f64(load.round_trip),
-        fairness: (WRITES * WRITES) as f64 / (clients as f64 * sum_of_squares),
-        counts: world.counts().since(start.1),
+        round_trips: world
+            .now()
+            .since(measurement_start.0)
+            .div_duration_f64(load.round_trip),
+        fairness: (WRITES * WRITES) as f64 / (client_count as f64 * sum_of_squares),
+        counts: world.counts().since(measurement_start.1),
     }
 }
 
@@ -118,7 +121,7 @@ fn proposers_that_take_turns_keep_most_of_the_goodput_and_share_it_fairly() {
             jitter_percent,
             ..UNCONTENDED
         };
-        let baseline = measure(uncontended_load).round_trips;
+        let baseline_round_trips = measure(uncontended_load).round_trips;
         for backoff in [Options::default().backoff, Backoff::STICKY] {
             for proposers in [2, 3, 8] {
                 let load = Load {
@@ -131,7 +134,7 @@ fn proposers_that_take_turns_keep_most_of_the_goodput_and_share_it_fairly() {
                     fairness,
                     ..
                 } = measure(load);
-                let goodput = baseline / round_trips;
+                let goodput = baseline_round_trips / round_trips;
                 println!("{load:?}: goodput {goodput:.2}, fairness {fairness:.2}");
                 if goodput < 0.6 || fairness < 0.9 {
                     failures.push(load);
@@ -145,7 +148,7 @@ fn proposers_that_take_turns_keep_most_of_the_goodput_and_share_it_fairly() {
 #[test]
 fn a_write_costs_its_phases_and_one_copy_of_the_value_per_peer() {
     for nodes in [3, 5, 7] {
-        for (backoff, has_new_keys, phases) in [
+        for (backoff, has_new_keys, phase_count) in [
             (Backoff::TURNS, false, 2),
             (Backoff::TURNS, true, 2),
             (Backoff::STICKY, true, 2),
@@ -162,17 +165,18 @@ fn a_write_costs_its_phases_and_one_copy_of_the_value_per_peer() {
                 counts,
                 ..
             } = measure(load);
-            let peers = u64::from(nodes) - 1;
+            let peer_count = u64::from(nodes) - 1;
             assert!(
-                round_trips < 1.05 * (phases * WRITES) as f64,
+                round_trips < 1.05 * (phase_count * WRITES) as f64,
                 "{load:?}: {round_trips}"
             );
             assert_eq!(
                 counts.messages,
-                (2 * phases + 1) * peers * WRITES,
+                (2 * phase_count + 1) * peer_count * WRITES,
                 "{load:?}"
             );
-            let value_copies = counts.bytes as f64 / (peers * WRITES * VALUE_BYTES as u64) as f64;
+            let value_copies =
+                counts.bytes as f64 / (peer_count * WRITES * VALUE_BYTES as u64) as f64;
             assert!(value_copies < 1.15, "{load:?}: {value_copies}");
         }
     }
@@ -184,34 +188,34 @@ fn a_preempted_proposer_waits_for_the_winner_unless_it_is_unreachable() {
         give_up: GiveUp::FirstReject,
         ..Options::default()
     };
-    let mut c = cluster_with(3, options.clone());
-    let token = c.propose(1, "x");
-    c.propose(3, "y");
-    c.deliver(1, 3, "Prepare");
-    c.deliver(3, 1, "Reject");
-    assert_eq!(*c[1].timers[&Timer::Retry(1)].start(), options.resend);
-    c.input(1, Input::Unreachable(NodeId(3)));
-    assert!(*c[1].timers[&Timer::Retry(1)].end() < options.resend / 10);
-    assert!(c.fire_timer(1, Timer::Retry));
-    c.settle_without(&[3]);
-    assert_eq!(c.chosen_value(1, token), Some(&b"x"[..]));
+    let mut cluster = cluster_with(3, options.clone());
+    let token = cluster.propose(1, "x");
+    cluster.propose(3, "y");
+    cluster.deliver(1, 3, "Prepare");
+    cluster.deliver(3, 1, "Reject");
+    assert_eq!(*cluster[1].timers[&Timer::Retry(1)].start(), options.resend);
+    cluster.input(1, Input::Unreachable(NodeId(3)));
+    assert!(*cluster[1].timers[&Timer::Retry(1)].end() < options.resend / 10);
+    assert!(cluster.fire_timer(1, Timer::Retry));
+    cluster.settle_without(&[3]);
+    assert_eq!(cluster.chosen_value(1, token), Some(&b"x"[..]));
 }
 
 #[test]
 fn an_acceptor_whose_rejection_is_late_still_gets_the_chosen_value() {
-    let mut c = cluster(3);
-    c.propose(1, "x");
-    let token = c.propose(3, "y");
+    let mut cluster = cluster(3);
+    cluster.propose(1, "x");
+    let token = cluster.propose(3, "y");
     for (request, response) in [("Prepare", "Promise"), ("Accept", "Accepted")] {
-        c.deliver(1, 2, request);
-        c.deliver(2, 1, response);
+        cluster.deliver(1, 2, request);
+        cluster.deliver(2, 1, response);
     }
-    c.deliver(1, 3, "Accept");
+    cluster.deliver(1, 3, "Accept");
     assert!(matches!(
-        c.deliver(1, 3, "Chosen"),
+        cluster.deliver(1, 3, "Chosen"),
         Message::Chosen { value: None, .. }
     ));
-    c.deliver(3, 1, "Reject");
-    c.deliver(1, 3, "Chosen");
-    assert_eq!(c.chosen_value(3, token), Some(&b"x"[..]));
+    cluster.deliver(3, 1, "Reject");
+    cluster.deliver(1, 3, "Chosen");
+    assert_eq!(cluster.chosen_value(3, token), Some(&b"x"[..]));
 }

@@ -25,9 +25,9 @@ fn is_chosen(event: &Event) -> bool {
     matches!(event, Event::Chosen { .. })
 }
 
-fn measure_decision(nodes: usize, options: Options) -> Decision {
+fn measure_decision(node_count: usize, options: Options) -> Decision {
     let laboratory = Laboratory {
-        nodes,
+        nodes: node_count,
         options,
         ..Laboratory::default()
     };
@@ -41,16 +41,16 @@ fn measure_decision(nodes: usize, options: Options) -> Decision {
 #[test]
 fn one_command_takes_two_round_trips() {
     for nodes in [3, 5, 7] {
-        let n = nodes as u64;
+        let member_count = nodes as u64;
         let decision = measure_decision(nodes, Options::default());
         println!("{nodes} nodes: {decision:?}");
         assert_eq!(decision.asked.latency, Duration::from_millis(4));
-        assert_eq!(decision.asked.messages, 4 * (n - 1));
+        assert_eq!(decision.asked.messages, 4 * (member_count - 1));
         assert_eq!(decision.asked.sequential_writes, 2);
         assert_eq!(decision.everybody.latency, Duration::from_millis(5));
-        assert_eq!(decision.everybody.messages, 5 * (n - 1));
-        assert_eq!(decision.total.messages, 5 * (n - 1));
-        assert_eq!(decision.total.syncs, 2 * n);
+        assert_eq!(decision.everybody.messages, 5 * (member_count - 1));
+        assert_eq!(decision.total.messages, 5 * (member_count - 1));
+        assert_eq!(decision.total.syncs, 2 * member_count);
     }
 }
 
@@ -58,7 +58,7 @@ fn one_command_takes_two_round_trips() {
 #[test]
 fn a_thrifty_proposer_asks_a_quorum() {
     for nodes in [3, 5, 7] {
-        let quorum = nodes as u64 / 2 + 1;
+        let quorum_size = nodes as u64 / 2 + 1;
         let decision = measure_decision(
             nodes,
             Options {
@@ -67,7 +67,7 @@ fn a_thrifty_proposer_asks_a_quorum() {
             },
         );
         assert_eq!(decision.asked.latency, Duration::from_millis(4));
-        assert_eq!(decision.asked.messages, 4 * (quorum - 1));
+        assert_eq!(decision.asked.messages, 4 * (quorum_size - 1));
         assert_eq!(decision.asked.sequential_writes, 2);
     }
 }
@@ -82,7 +82,7 @@ fn a_single_node_decides_alone() {
     );
 }
 
-fn run_duels(backoff: Backoff, proposers: usize) -> (usize, f64) {
+fn run_duels(backoff: Backoff, proposer_count: usize) -> (usize, f64) {
     let options = Options {
         backoff,
         give_up: paxos::GiveUp::FirstReject,
@@ -91,7 +91,7 @@ fn run_duels(backoff: Backoff, proposers: usize) -> (usize, f64) {
     let delay = Duration::from_millis(1);
     let duel = Duel {
         nodes: 7,
-        proposers,
+        proposers: proposer_count,
         options,
         delay,
         spread: 4,
@@ -105,8 +105,8 @@ fn run_duels(backoff: Backoff, proposers: usize) -> (usize, f64) {
                 .expect("no node crashes")
         })
         .collect();
-    let attempts: u64 = verdicts.iter().map(|verdict| verdict.attempts).sum();
-    let mean_attempts = attempts as f64 / verdicts.len() as f64;
+    let total_attempts: u64 = verdicts.iter().map(|verdict| verdict.attempts).sum();
+    let mean_attempts = total_attempts as f64 / verdicts.len() as f64;
     (
         verdicts
             .iter()

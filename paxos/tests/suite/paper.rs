@@ -12,14 +12,18 @@ use paxos::{Backoff, Config, ConfigError, GiveUp, Message, Options, Timer};
 /// inform the learners, and two writes one after the other [Lamport01 §2.2, §2.3].
 #[test]
 fn a_decision_takes_four_messages_per_peer_plus_one_announcement() {
-    for n in [1u16, 3, 5, 7] {
-        let mut cluster = cluster(n);
+    for node_count in [1u16, 3, 5, 7] {
+        let mut cluster = cluster(node_count);
         let token = cluster.propose(1, "x");
         cluster.settle();
         assert_eq!(cluster.chosen_value(1, token), Some(&b"x"[..]));
-        assert_eq!(cluster.sent.len(), 5 * (usize::from(n) - 1), "{n} nodes");
-        for node in 1..=n {
-            assert_eq!(cluster[node].writes, 2, "{n} nodes");
+        assert_eq!(
+            cluster.sent.len(),
+            5 * (usize::from(node_count) - 1),
+            "{node_count} nodes"
+        );
+        for node in 1..=node_count {
+            assert_eq!(cluster[node].writes, 2, "{node_count} nodes");
         }
     }
 }
@@ -27,15 +31,15 @@ fn a_decision_takes_four_messages_per_peer_plus_one_announcement() {
 /// A thrifty proposer needs 4(Q−1) messages: only a quorum is asked.
 #[test]
 fn a_thrifty_decision_asks_only_a_quorum() {
-    for (n, q) in [(3, 2), (5, 3), (7, 4)] {
-        let mut cluster = cluster_with(n, thrifty_options());
+    for (node_count, quorum_size) in [(3, 2), (5, 3), (7, 4)] {
+        let mut cluster = cluster_with(node_count, thrifty_options());
         let token = cluster.propose(1, "x");
         cluster.settle();
         assert_eq!(cluster.chosen_value(1, token), Some(&b"x"[..]));
         assert_eq!(
             cluster.sent.len(),
-            4 * (q - 1) + usize::from(n) - 1,
-            "{n} nodes"
+            4 * (quorum_size - 1) + usize::from(node_count) - 1,
+            "{node_count} nodes"
         );
     }
 }
@@ -140,13 +144,13 @@ fn a_promise_lost_by_a_crash_was_never_sent() {
 #[test]
 fn px_02_an_acceptance_survives_a_crash() {
     let mut cluster = cluster(3);
-    let first = cluster.propose(1, "x");
+    let first_token = cluster.propose(1, "x");
     cluster.settle_without(&[3]);
-    assert_eq!(cluster.chosen_value(1, first), Some(&b"x"[..]));
+    assert_eq!(cluster.chosen_value(1, first_token), Some(&b"x"[..]));
     cluster.crash(2);
-    let second = cluster.propose(3, "y");
+    let second_token = cluster.propose(3, "y");
     cluster.settle_without(&[1]);
-    assert_eq!(cluster.chosen_value(3, second), Some(&b"x"[..]));
+    assert_eq!(cluster.chosen_value(3, second_token), Some(&b"x"[..]));
 }
 
 /// PX-03: ballots carry the boot number, so promises to an earlier incarnation are ignored.
@@ -332,22 +336,22 @@ fn run_duel(backoff: Backoff, max_rounds: usize) -> Option<usize> {
     );
     let tokens = [cluster.propose(1, "x"), cluster.propose(2, "y")];
     for round in 0..max_rounds {
-        let (me, rival) = if round % 2 == 0 { (1, 2) } else { (2, 1) };
+        let (proposer, rival) = if round % 2 == 0 { (1, 2) } else { (2, 1) };
         // A proposer that backs off does not interfere: with a wait longer than a round the duel ends.
         let is_backing_off = |cluster: &Cluster, node: u16| {
             let mut timers = cluster[node].timers.iter();
-            timers.any(|(t, delay)| {
-                matches!(t, Timer::Retry(_)) && *delay.end() > Duration::ZERO && node == 2
+            timers.any(|(timer, delay)| {
+                matches!(timer, Timer::Retry(_)) && *delay.end() > Duration::ZERO && node == 2
             })
         };
-        if !is_backing_off(&cluster, me) {
-            cluster.fire_timer(me, Timer::Retry);
+        if !is_backing_off(&cluster, proposer) {
+            cluster.fire_timer(proposer, Timer::Retry);
         }
-        while cluster.has_message(me, 3, "Prepare") {
-            cluster.deliver(me, 3, "Prepare");
+        while cluster.has_message(proposer, 3, "Prepare") {
+            cluster.deliver(proposer, 3, "Prepare");
         }
-        while cluster.has_message(3, me, "Promise") {
-            cluster.deliver(3, me, "Promise");
+        while cluster.has_message(3, proposer, "Promise") {
+            cluster.deliver(3, proposer, "Promise");
         }
         // The rival's accept, sent in its own turn, comes too late now.
         while cluster.has_message(rival, 3, "Accept") {
@@ -531,7 +535,7 @@ fn permutations(count: usize) -> Vec<Vec<usize>> {
     if count == 0 {
         return vec![Vec::new()];
     }
-    let shorter = permutations(count - 1);
+    let shorter_orders = permutations(count - 1);
     let insert = |order: &Vec<usize>, position: usize| {
         let mut order = order.clone();
         order.insert(position, count - 1);
@@ -542,5 +546,5 @@ fn permutations(count: usize) -> Vec<Vec<usize>> {
             .map(|position| insert(order, position))
             .collect::<Vec<_>>()
     };
-    shorter.iter().flat_map(insertions).collect()
+    shorter_orders.iter().flat_map(insertions).collect()
 }

@@ -157,12 +157,12 @@ fn every_prefix_of_a_log_is_a_legal_state() {
     let config = Config::new(NodeId(1), members, Options::default()).expect("valid");
     for prefix_len in 0..=log.len() {
         let records = (1..).map(Lsn).zip(log[..prefix_len].iter().cloned());
-        let recovered =
+        let recover_result =
             <paxos::Paxos as consensus_core::Protocol>::recover(config.clone(), Boot(2), records);
-        assert!(recovered.is_ok(), "cut at {prefix_len}");
+        assert!(recover_result.is_ok(), "cut at {prefix_len}");
     }
-    let contradiction = [record(1, Some("x")), record(1, Some("y"))];
-    let records = (1..).map(Lsn).zip(contradiction);
+    let contradictory_log = [record(1, Some("x")), record(1, Some("y"))];
+    let records = (1..).map(Lsn).zip(contradictory_log);
     let result = <paxos::Paxos as consensus_core::Protocol>::recover(config, Boot(2), records);
     assert_eq!(result.map(drop).map_err(|error| error.lsn), Err(Lsn(2)));
 }

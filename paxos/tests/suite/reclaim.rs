@@ -39,8 +39,8 @@ struct ReleaseRecorder(Lsn);
 impl Outlet<Message, Event> for ReleaseRecorder {
     fn message(&mut self, _: NodeId, _: Message) {}
     fn event(&mut self, _: Event) {}
-    fn release(&mut self, before: Lsn) {
-        self.0 = before;
+    fn release(&mut self, before_lsn: Lsn) {
+        self.0 = before_lsn;
     }
 }
 
@@ -94,7 +94,7 @@ fn a_steady_writer_does_not_outrun_the_pass_over_cold_keys() {
     let (cold_value, hot_value) = (Bytes::from(vec![1; 150]), Bytes::from(vec![2; 1_000]));
     (1..=KEYS).for_each(|key| node.accept(key, 1, &cold_value));
     let live_bytes = node.log.bytes;
-    let (mut reclaim_request, mut passes, mut peak_log_bytes) = (None, 0, 0);
+    let (mut reclaim_request, mut pass_count, mut peak_log_bytes) = (None, 0, 0);
     for version in 1..=60_000 {
         // The two hot keys are the lowest and the highest.
         node.accept(version % 2 * (KEYS + 1), version, &hot_value);
@@ -105,15 +105,15 @@ fn a_steady_writer_does_not_outrun_the_pass_over_cold_keys() {
         if reclaim_request.is_none() && node.log.bytes > 2 * live_bytes {
             reclaim_request = Some(node.stepper.durable().next());
         }
-        if let Some(before) = reclaim_request {
-            node.input(Input::Reclaim(before));
+        if let Some(before_lsn) = reclaim_request {
+            node.input(Input::Reclaim(before_lsn));
             peak_log_bytes = peak_log_bytes.max(node.log.bytes);
-            if node.log.released_lsn >= before {
-                (reclaim_request, passes) = (None, passes + 1);
+            if node.log.released_lsn >= before_lsn {
+                (reclaim_request, pass_count) = (None, pass_count + 1);
             }
         }
     }
-    assert!(passes > 2, "{passes} passes");
+    assert!(pass_count > 2, "{pass_count} passes");
     assert!(
         peak_log_bytes < 4 * live_bytes,
         "{peak_log_bytes} bytes, {live_bytes} are alive"

@@ -74,7 +74,7 @@ fn a_read_completes_an_open_instance() {
 #[test]
 fn a_read_waits_for_a_living_proposer() {
     let mut cluster = cluster(3);
-    let proposal = cluster.propose(1, "x");
+    let proposal_token = cluster.propose(1, "x");
     cluster.deliver(1, 2, "Prepare");
     cluster.deliver(2, 1, "Promise");
     let token = cluster.read(3);
@@ -84,7 +84,7 @@ fn a_read_waits_for_a_living_proposer() {
     }
     assert_eq!(cluster.event_for(3, token), None);
     cluster.settle();
-    assert_eq!(cluster.chosen_value(1, proposal), Some(&b"x"[..]));
+    assert_eq!(cluster.chosen_value(1, proposal_token), Some(&b"x"[..]));
     assert_eq!(cluster.read_result(3, token), Some((1, &b"x"[..])));
     assert!(cluster[3].timers.is_empty());
 }
@@ -215,13 +215,13 @@ fn a_reclaimed_log_recovers_to_the_same_state() {
     cluster.propose_version(1, 21, "open"); // Promised by 1 alone.
     cluster.network.clear();
     let reclaim_lsn = *cluster[1].disk.keys().last().expect("records");
-    let mut calls = 0;
+    let mut reclaim_call_count = 0;
     while cluster[1].released < reclaim_lsn {
         cluster.input(1, Input::Reclaim(reclaim_lsn));
-        calls += 1;
-        assert!(calls < 20, "a pass ends");
+        reclaim_call_count += 1;
+        assert!(reclaim_call_count < 20, "a pass ends");
     }
-    assert!(calls >= 3, "six keys, two a call");
+    assert!(reclaim_call_count >= 3, "six keys, two a call");
     assert!(cluster[1].disk.len() <= 13, "{:#?}", cluster[1].disk);
     assert!(cluster[1].disk.keys().all(|lsn| *lsn >= reclaim_lsn));
     let state_before_crash = cluster[1].protocol.clone();
@@ -263,11 +263,11 @@ fn a_pass_that_is_asked_for_more_midway_releases_only_its_original_range() {
         cluster.settle();
         record_lsns.push(*cluster[1].disk.keys().last().expect("records"));
     }
-    let next = |lsn: consensus_core::Lsn| consensus_core::Lsn(lsn.0 + 1);
+    let next_lsn = |lsn: consensus_core::Lsn| consensus_core::Lsn(lsn.0 + 1);
     // "a" is new enough and "b" is not; "a" has become old when "c" is looked at.
-    cluster.input(1, Input::Reclaim(next(record_lsns[1])));
+    cluster.input(1, Input::Reclaim(next_lsn(record_lsns[1])));
     for _ in 0..10 {
-        cluster.input(1, Input::Reclaim(next(record_lsns[3])));
+        cluster.input(1, Input::Reclaim(next_lsn(record_lsns[3])));
         cluster.settle();
         let is_on_disk = |key: &str| {
             cluster[1].disk.range(cluster[1].released..).any(
@@ -293,24 +293,30 @@ fn a_partially_rewritten_register_retains_its_promise_record() {
     let mut cluster = cluster(3);
     cluster.propose(2, "v");
     cluster.settle();
-    let accepted = || paxos::Record::Accepted {
+    let accepted_record = || paxos::Record::Accepted {
         instance: instance(1),
         ballot: ballot(1, 2),
         value: bytes("v"),
     };
-    let promised = paxos::Record::Promised {
+    let promised_record = paxos::Record::Promised {
         instance: instance(1),
         ballot: ballot(5, 3),
     };
     let lsn = consensus_core::Lsn;
-    let records = [accepted(), promised.clone(), accepted()];
+    let records = [
+        accepted_record(),
+        promised_record.clone(),
+        accepted_record(),
+    ];
     cluster.node(1).disk = (1..).map(lsn).zip(records).collect();
     cluster.crash(1);
     cluster.input(1, Input::Reclaim(lsn(3)));
     let node = &cluster[1];
-    let retained = node.disk.iter().filter(|(lsn, _)| **lsn >= node.released);
+    let retained_records = node.disk.iter().filter(|(lsn, _)| **lsn >= node.released);
     assert!(
-        retained.into_iter().any(|(_, record)| *record == promised),
+        retained_records
+            .into_iter()
+            .any(|(_, record)| *record == promised_record),
         "{:#?}",
         node.disk
     );

@@ -31,7 +31,7 @@ mod planted {
 
     /// How many seeds each planted bug may survive, under which faults.
     fn seed_budget(fault: PlantedBug) -> (u64, Settings) {
-        let seeds = match fault {
+        let seed_count = match fault {
             PlantedBug::PromiseBeforeDisk | PlantedBug::WrongEarly | PlantedBug::ReadUnchosen => 20,
             PlantedBug::AcceptedBeforeDisk => 50,
             PlantedBug::LearnerMixesBallots
@@ -50,13 +50,13 @@ mod planted {
                 return (1_500, settings);
             }
         };
-        (seeds, Settings::default())
+        (seed_count, Settings::default())
     }
 
     #[test]
     fn every_planted_bug_is_found_within_its_seeds() {
         for fault in PlantedBug::ALL {
-            let (seeds, settings) = seed_budget(fault);
+            let (seed_count, settings) = seed_budget(fault);
             let plant = |options: &mut paxos::Options| {
                 options.fault = Some(fault);
                 if fault == PlantedBug::BallotReused {
@@ -64,9 +64,9 @@ mod planted {
                     (options.phase1, options.phase2, options.thrifty) = (Some(1), Some(3), false);
                 }
             };
-            let violation = first_violation::<Paxos>(0..seeds, &settings, &plant);
+            let violation = first_violation::<Paxos>(0..seed_count, &settings, &plant);
             println!("{fault:?}: {violation:?}");
-            assert!(violation.is_some(), "{fault:?} survived {seeds} seeds");
+            assert!(violation.is_some(), "{fault:?} survived {seed_count} seeds");
         }
     }
 
@@ -78,25 +78,33 @@ mod planted {
         let outcomes = (0..200).map(|seed| rerun(seed, &Settings::default()));
         let first_failure = outcomes
             .into_iter()
-            .find(|o| o.violation.is_some())
+            .find(|outcome| outcome.violation.is_some())
             .expect("a bug is planted");
-        let minimal = minimise(&Settings::default(), &|settings| {
+        let minimal_failure = minimise(&Settings::default(), &|settings| {
             rerun(first_failure.seed, settings)
         })
         .expect("the seed fails again");
-        let replay_command = minimal.replay("paxos");
+        let replay_command = minimal_failure.replay("paxos");
         println!(
             "{replay_command}\n{} runs, {} events instead of {}",
-            minimal.tried, minimal.outcome.events, first_failure.events
+            minimal_failure.tried, minimal_failure.outcome.events, first_failure.events
         );
-        let property = |outcome: &Outcome| outcome.violation.as_ref().map(|v| v.property);
-        assert_eq!(property(&minimal.outcome), property(&first_failure));
-        assert!(minimal.outcome.events <= first_failure.events);
-        assert!(minimal.settings.faults.len() < 12, "{replay_command}");
+        let property = |outcome: &Outcome| {
+            outcome
+                .violation
+                .as_ref()
+                .map(|violation| violation.property)
+        };
+        assert_eq!(property(&minimal_failure.outcome), property(&first_failure));
+        assert!(minimal_failure.outcome.events <= first_failure.events);
+        assert!(
+            minimal_failure.settings.faults.len() < 12,
+            "{replay_command}"
+        );
         assert!(
             replay_command.starts_with("cargo xtask sim --algorithm paxos --seed "),
             "{replay_command}"
         );
-        assert!(!minimal.outcome.trace.is_empty());
+        assert!(!minimal_failure.outcome.trace.is_empty());
     }
 }

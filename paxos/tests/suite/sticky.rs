@@ -19,11 +19,11 @@ fn sticky_options() -> Options {
 }
 
 /// Writes `version` through node 1. Returns whether it skipped phase 1.
-fn skips_phase_1(c: &mut Cluster, version: u64) -> bool {
-    let token = c.propose_version(1, version, "x");
-    let has_skipped = c.has_message(1, 2, "Accept");
-    c.settle();
-    assert_eq!(c.chosen_value(1, token), Some(&b"x"[..]));
+fn skips_phase_1(cluster: &mut Cluster, version: u64) -> bool {
+    let token = cluster.propose_version(1, version, "x");
+    let has_skipped = cluster.has_message(1, 2, "Accept");
+    cluster.settle();
+    assert_eq!(cluster.chosen_value(1, token), Some(&b"x"[..]));
     has_skipped
 }
 
@@ -46,48 +46,57 @@ fn the_option_requires_turns() {
 
 #[test]
 fn the_round_0_claim_ends_on_restart_or_a_competing_prepare() {
-    let mut c = cluster_with(3, sticky_options());
+    let mut cluster = cluster_with(3, sticky_options());
     assert_eq!(
-        [1, 2, 3].map(|v| skips_phase_1(&mut c, v)),
+        [1, 2, 3].map(|version| skips_phase_1(&mut cluster, version)),
         [false, true, true]
     );
-    (1..=3).for_each(|node| c.crash(node));
-    let token = c.read(2);
-    c.settle();
+    (1..=3).for_each(|node| cluster.crash(node));
+    let token = cluster.read(2);
+    cluster.settle();
     assert_eq!(
-        c.read_result(2, token),
+        cluster.read_result(2, token),
         Some((3, &b"x"[..])),
         "round 0 is recovered"
     );
-    assert_eq!([4, 5].map(|v| skips_phase_1(&mut c, v)), [false, true]);
-    c.inject_message(2, 1, prepare(1, 2));
-    assert_eq!([6, 7].map(|v| skips_phase_1(&mut c, v)), [false, true]);
+    assert_eq!(
+        [4, 5].map(|version| skips_phase_1(&mut cluster, version)),
+        [false, true]
+    );
+    cluster.inject_message(2, 1, prepare(1, 2));
+    assert_eq!(
+        [6, 7].map(|version| skips_phase_1(&mut cluster, version)),
+        [false, true]
+    );
 }
 
 /// A node without the option responds to the negotiation exactly as release 0.1.2 does.
 #[test]
 fn round_0_is_used_only_while_every_member_is_sticky() {
-    let mut c = cluster_with(3, sticky_options());
-    let restart_with = |c: &mut Cluster, options| {
+    let mut cluster = cluster_with(3, sticky_options());
+    let restart_with = |cluster: &mut Cluster, options| {
         let members = Members::new([1, 2, 3].map(NodeId)).unwrap();
-        c.network.clear();
+        cluster.network.clear();
         let config = paxos::Config::new(NodeId(3), members, options).unwrap();
-        let disk = c.stop(3).unwrap().disk;
-        c.start(3, Node::recover(config, disk).unwrap());
-        c.input(1, Input::Unreachable(NodeId(3)));
-        c.settle();
+        let disk = cluster.stop(3).unwrap().disk;
+        cluster.start(3, Node::recover(config, disk).unwrap());
+        cluster.input(1, Input::Unreachable(NodeId(3)));
+        cluster.settle();
     };
-    restart_with(&mut c, Options::default());
-    assert!((1..=5).all(|version| !skips_phase_1(&mut c, version)));
-    restart_with(&mut c, sticky_options());
-    assert!(skips_phase_1(&mut c, 6));
-    restart_with(&mut c, Options::default());
+    restart_with(&mut cluster, Options::default());
+    assert!((1..=5).all(|version| !skips_phase_1(&mut cluster, version)));
+    restart_with(&mut cluster, sticky_options());
+    assert!(skips_phase_1(&mut cluster, 6));
+    restart_with(&mut cluster, Options::default());
     assert!(
-        skips_phase_1(&mut c, 7),
+        skips_phase_1(&mut cluster, 7),
         "a peer that is merely down ends nothing"
     );
-    assert!(!skips_phase_1(&mut c, 8));
-    assert_eq!(c[3].protocol.status().refused, paxos::Refused::default());
+    assert!(!skips_phase_1(&mut cluster, 8));
+    assert_eq!(
+        cluster[3].protocol.status().refused,
+        paxos::Refused::default()
+    );
 }
 
 #[test]
@@ -113,13 +122,13 @@ fn uses_round_0(state: &State<Paxos>) -> bool {
 }
 
 /// A model in which each `(node, version)` is proposed with a value of its own. The tokens count from 1.
-fn model(nodes: u16, options: Options, crashes: u8, proposals: &[(u16, u64)]) -> World<Paxos> {
+fn model(node_count: u16, options: Options, crashes: u8, proposals: &[(u16, u64)]) -> World<Paxos> {
     let options = Options {
         thrifty: true,
         give_up: GiveUp::FirstReject,
         ..options
     };
-    let members = Members::new((1..=nodes).map(NodeId)).unwrap();
+    let members = Members::new((1..=node_count).map(NodeId)).unwrap();
     let bounds = Bounds {
         crashes,
         ..Bounds::default()

@@ -43,7 +43,7 @@ const USAGE: &str = "usage: config_store DIR ADDRESS,… COMMAND
   keep LEASE                   renews a lease";
 
 /// How often the leader logs the elapsed time.
-const TICK: Duration = Duration::from_millis(100);
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 #[tokio::main]
@@ -58,21 +58,23 @@ async fn main() -> ExitCode {
 }
 
 async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
-    let words: Vec<String> = env::args().skip(1).collect();
-    let [dir, addresses, command @ ..] = &words[..] else {
+    let args: Vec<String> = env::args().skip(1).collect();
+    let [dir, addresses, command @ ..] = &args[..] else {
         return Err(USAGE.into());
     };
     let addresses = addresses.split(',').map(str::parse);
     let addresses = addresses.collect::<Result<Vec<_>, _>>()?;
-    let site = ClusterDir::open_or_create(dir.as_ref(), &addresses)?;
+    let cluster = ClusterDir::open_or_create(dir.as_ref(), &addresses)?;
     let command: Vec<&str> = command.iter().map(String::as_str).collect();
     if let ["run", node] = command[..] {
         // Log the node's events, such as leader changes.
         let log = tracing_subscriber::fmt().with_writer(stderr);
         log.with_ansi(false).init();
         let store = Store::default();
-        let mut node = site.start::<Raft, _>(NodeId(node.parse()?), store).await?;
-        node.keep_time(TICK, |tick| encode(&Operation::Tick { tick }))?;
+        let mut node = cluster
+            .start::<Raft, _>(NodeId(node.parse()?), store)
+            .await?;
+        node.keep_time(TICK_INTERVAL, |tick| encode(&Operation::Tick { tick }))?;
         return Ok(node.wait().await?);
     }
     // Opening a session waits for the cluster, so validate the command first.
@@ -87,8 +89,8 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
         },
         ["delete", key] => Operation::Delete { key: bytes(key) },
         ["txn", _, ..] => transaction(&command[1..])?,
-        ["list", prefix] => return list(&mut connect(&site).await?, prefix).await,
-        ["watch", prefix] => return watch(&mut connect(&site).await?, prefix).await,
+        ["list", prefix] => return list(&mut connect(&cluster).await?, prefix).await,
+        ["watch", prefix] => return watch(&mut connect(&cluster).await?, prefix).await,
         ["grant", seconds] => Operation::Grant {
             ttl: milliseconds(seconds)?,
         },
@@ -97,19 +99,19 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
         },
         _ => return Err(USAGE.into()),
     };
-    print(execute(&mut connect(&site).await?, &operation).await?)
+    print(execute(&mut connect(&cluster).await?, &operation).await?)
 }
 
-async fn connect(site: &ClusterDir) -> Result<Session, Box<dyn Error>> {
-    Ok(site.client()?.session(TIMEOUT).await?)
+async fn connect(cluster: &ClusterDir) -> Result<Session, Box<dyn Error>> {
+    Ok(cluster.client()?.session(TIMEOUT).await?)
 }
 
 fn milliseconds(seconds: &str) -> Result<u64, Box<dyn Error>> {
-    let longest = u64::MAX / 1000;
+    let seconds_max = u64::MAX / 1000;
     match seconds.parse::<u64>() {
-        Ok(seconds) if seconds <= longest => Ok(seconds * 1000),
+        Ok(seconds) if seconds <= seconds_max => Ok(seconds * 1000),
         _ => Err(format!(
-            "`{seconds}` is not a lease duration; write whole seconds, at most {longest}, which \
+            "`{seconds}` is not a lease duration; write whole seconds, at most {seconds_max}, which \
              never expires"
         )
         .into()),
@@ -129,11 +131,11 @@ fn put(key: &str, value: &str, lease: Option<u64>) -> Operation {
 }
 
 fn transaction(mut parts: &[&str]) -> Result<Operation, Box<dyn Error>> {
-    let (mut compare, mut changes, mut lease) = (Vec::new(), Vec::new(), None);
+    let (mut expected_revisions, mut changes, mut lease) = (Vec::new(), Vec::new(), None);
     while !parts.is_empty() {
         parts = match parts {
             ["if", key, revision, rest @ ..] => {
-                compare.push((bytes(key), revision.parse::<u64>()?));
+                expected_revisions.push((bytes(key), revision.parse::<u64>()?));
                 rest
             }
             ["put", key, value, rest @ ..] => {
@@ -152,7 +154,7 @@ fn transaction(mut parts: &[&str]) -> Result<Operation, Box<dyn Error>> {
         };
     }
     Ok(Operation::Transact {
-        compare,
+        compare: expected_revisions,
         changes,
         lease,
     })
@@ -209,11 +211,18 @@ fn print(outcome: Outcome) -> Result<(), Box<dyn Error>> {
 /// Lists keys page by page, because the state may not fit one response. Each page is read at a
 /// different time.
 async fn list(session: &mut Session, prefix: &str) -> Result<(), Box<dyn Error>> {
-    let (prefix, mut after) = (bytes(prefix), None);
+    let (prefix, mut after_key) = (bytes(prefix), None);
     loop {
         let prefix = prefix.clone();
-        let page = execute(session, &Operation::Page { prefix, after }).await?;
-        after = match &page {
+        let page = execute(
+            session,
+            &Operation::Page {
+                prefix,
+                after: after_key,
+            },
+        )
+        .await?;
+        after_key = match &page {
             Outcome::Page {
                 entries,
                 is_last: false,
@@ -221,7 +230,7 @@ async fn list(session: &mut Session, prefix: &str) -> Result<(), Box<dyn Error>>
             _ => None,
         };
         print(page)?;
-        if after.is_none() {
+        if after_key.is_none() {
             return Ok(());
         }
     }
@@ -230,17 +239,24 @@ async fn list(session: &mut Session, prefix: &str) -> Result<(), Box<dyn Error>>
 /// Prints changes, and keeps going when nodes fail.
 async fn watch(session: &mut Session, prefix: &str) -> Result<(), Box<dyn Error>> {
     // Query past the last revision, so that the response carries the current one.
-    let mut after = u64::MAX;
+    let mut after_revision = u64::MAX;
     loop {
         let prefix = bytes(prefix);
-        let outcome = execute(session, &Operation::Watch { prefix, after }).await?;
+        let outcome = execute(
+            session,
+            &Operation::Watch {
+                prefix,
+                after: after_revision,
+            },
+        )
+        .await?;
         if let Outcome::Changes { revision, .. } = outcome {
-            if after == u64::MAX {
+            if after_revision == u64::MAX {
                 println!("watching from {revision}");
             }
-            after = revision;
+            after_revision = revision;
         }
         print(outcome)?;
-        sleep(TICK / 2).await;
+        sleep(TICK_INTERVAL / 2).await;
     }
 }

@@ -9,14 +9,14 @@ use std::{
 };
 
 /// Maximum number of changes retained for watches.
-const HISTORY: usize = 10_000;
+const HISTORY_CHANGES_MAX: usize = 10_000;
 /// Maximum total size of the keys and values in retained changes.
-const HISTORY_BYTES: usize = 16 << 20;
+const HISTORY_BYTES_MAX: usize = 16 << 20;
 /// Maximum size of the keys and values in a response, unless the first entry alone is larger. The
 /// task that builds a response also applies the commands.
 const PAGE_BYTES: usize = 1 << 20;
 /// Upper bound on the encoding overhead of each entry in a response.
-const LENGTHS: usize = 16;
+const ENTRY_OVERHEAD_BYTES: usize = 16;
 /// The expiry of a lease that would overflow the clock, and of one that has not started.
 const NEVER: u64 = u64::MAX;
 
@@ -216,7 +216,7 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    fn remember(&mut self, change: Change) {
+    fn push_history(&mut self, change: Change) {
         self.history_bytes += change.bytes();
         self.history.push_back(change);
     }
@@ -228,13 +228,13 @@ impl Store {
             None => self.entries.remove(&key),
         };
         self.revision = revision;
-        self.remember(Change {
+        self.push_history(Change {
             revision,
             key,
             value,
         });
         // Discard all changes of a revision together: an expiring lease deletes many keys.
-        while (self.history.len() > HISTORY || self.history_bytes > HISTORY_BYTES)
+        while (self.history.len() > HISTORY_CHANGES_MAX || self.history_bytes > HISTORY_BYTES_MAX)
             && let Some(oldest) = self.history.pop_front()
         {
             self.history_bytes -= oldest.bytes();
@@ -261,13 +261,13 @@ impl Store {
     fn transact(
         &mut self,
         revision: u64,
-        compare: Vec<(Bytes, u64)>,
+        expected_revisions: Vec<(Bytes, u64)>,
         changes: Vec<(Bytes, Option<Bytes>)>,
         lease: Option<u64>,
     ) -> Outcome {
-        for (key, expected) in compare {
+        for (key, expected_revision) in expected_revisions {
             let revision = self.entries.get(&key).map_or(0, |entry| entry.revision);
-            if revision != expected {
+            if revision != expected_revision {
                 return Outcome::Differs { key, revision };
             }
         }
@@ -296,29 +296,29 @@ impl Store {
     }
 
     fn tick(&mut self, revision: u64, tick: Tick) -> Outcome {
-        let before = self.clock;
+        let clock_before = self.clock;
         self.clock.advance(tick);
         let now = self.now();
-        let mut expired = Vec::new();
+        let mut expired_leases = Vec::new();
         for (id, lease) in &mut self.leases {
             // Ignore a tick from a former leader: it may predate a lease that has not started.
-            if lease.expires_at == NEVER && self.clock != before {
+            if lease.expires_at == NEVER && self.clock != clock_before {
                 // Add one millisecond, because the clock rounds down. An overflow would crash every
                 // node, and again at each restart, because the command stays in the log.
                 lease.expires_at = now.saturating_add(lease.ttl).saturating_add(1);
             }
             if lease.expires_at <= now && lease.expires_at < NEVER {
-                expired.push(*id);
+                expired_leases.push(*id);
             }
         }
-        if !expired.is_empty() {
-            self.end(revision, &expired);
+        if !expired_leases.is_empty() {
+            self.expire_leases(revision, &expired_leases);
         }
         Outcome::Done { revision }
     }
 
     /// Expires `leases`, which must be sorted. Scans the keys once, however many leases expire.
-    fn end(&mut self, revision: u64, leases: &[u64]) {
+    fn expire_leases(&mut self, revision: u64, leases: &[u64]) {
         let mut keys = Vec::new();
         for (key, entry) in &self.entries {
             let lease_position = entry.lease.map(|lease| leases.binary_search(&lease));
@@ -336,14 +336,16 @@ impl Store {
         }
     }
 
-    fn page(&self, prefix: &Bytes, after: Option<&Bytes>) -> Outcome {
-        let after = after.filter(|after| *after >= prefix);
-        let first = after.map_or(Bound::Included(prefix), Bound::Excluded);
-        let matching = self.entries.range::<Bytes, _>((first, Bound::Unbounded));
+    fn page(&self, prefix: &Bytes, after_key: Option<&Bytes>) -> Outcome {
+        let after_key = after_key.filter(|after_key| *after_key >= prefix);
+        let start_bound = after_key.map_or(Bound::Included(prefix), Bound::Excluded);
+        let matching = self
+            .entries
+            .range::<Bytes, _>((start_bound, Bound::Unbounded));
         let matching = matching.take_while(|(key, _)| key.starts_with(prefix));
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for (key, entry) in matching {
-            bytes += key.len() + entry.value.len() + LENGTHS;
+            bytes += key.len() + entry.value.len() + ENTRY_OVERHEAD_BYTES;
             if bytes > PAGE_BYTES && !entries.is_empty() {
                 let is_last = false;
                 return Outcome::Page { entries, is_last };
@@ -376,8 +378,10 @@ impl Store {
                 revision: self.revision,
             },
             Operation::Watch { prefix, after } => {
-                let first = self.history.partition_point(|c| c.revision <= *after);
-                let changes = self.history.range(first..);
+                let first_index = self
+                    .history
+                    .partition_point(|change| change.revision <= *after);
+                let changes = self.history.range(first_index..);
                 Outcome::Changes {
                     revision: self.revision,
                     changes: changes
@@ -395,12 +399,14 @@ impl Store {
             Operation::Put { key, value, lease } => self.put(revision, &key, &value, lease),
             Operation::CompareAndSwap {
                 key,
-                revision: expected,
+                revision: expected_revision,
                 value,
             } => {
-                let now = self.entries.get(&key).map_or(0, |entry| entry.revision);
-                if now != expected {
-                    return Outcome::Mismatch { revision: now };
+                let current_revision = self.entries.get(&key).map_or(0, |entry| entry.revision);
+                if current_revision != expected_revision {
+                    return Outcome::Mismatch {
+                        revision: current_revision,
+                    };
                 }
                 self.put(revision, &key, &value, None)
             }
@@ -586,7 +592,7 @@ impl StateMachine for Store {
                     revision,
                     key,
                     value,
-                } => self.remember(Change {
+                } => self.push_history(Change {
                     revision,
                     key,
                     value,

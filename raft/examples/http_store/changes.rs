@@ -15,7 +15,7 @@ use tokio::{
 };
 
 /// A request waits no longer than this. Load balancers give up after 60 s.
-pub(super) const WAIT: Duration = Duration::from_secs(30);
+pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
 #[error("too many requests are waiting for a change; retry later, or at another node")]
@@ -28,32 +28,36 @@ pub(super) struct Changes {
     /// Changes when the node is told to stop.
     pub(super) stopping: watch::Receiver<()>,
     waiters: Arc<Semaphore>,
-    rejected: Arc<AtomicU64>,
+    rejected_count: Arc<AtomicU64>,
 }
 
 impl Changes {
-    pub(super) fn new(applied: ReplicaWatch, stopping: watch::Receiver<()>, limit: usize) -> Self {
+    pub(super) fn new(
+        applied: ReplicaWatch,
+        stopping: watch::Receiver<()>,
+        waiters_max: usize,
+    ) -> Self {
         Self {
             applied,
             stopping,
-            waiters: Arc::new(Semaphore::new(limit)),
-            rejected: Arc::default(),
+            waiters: Arc::new(Semaphore::new(waiters_max)),
+            rejected_count: Arc::default(),
         }
     }
 
     /// Never queues: a queued request would hold its connection just like a waiting one.
     fn admit(&self) -> Result<SemaphorePermit<'_>, TooManyWaiters> {
         self.waiters.try_acquire().map_err(|_| {
-            let count = self.rejected.fetch_add(1, Relaxed) + 1;
+            let rejected_total = self.rejected_count.fetch_add(1, Relaxed) + 1;
             // Log ever more rarely, so that an overload does not fill the disk.
-            if count.is_power_of_two() {
-                tracing::warn!("too many waiting requests: {count} rejected");
+            if rejected_total.is_power_of_two() {
+                tracing::warn!("too many waiting requests: {rejected_total} rejected");
             }
             TooManyWaiters
         })
     }
 
-    /// Reads a key. With `after`, first waits until its version differs or [`WAIT`] has passed, or
+    /// Reads a key. With `after_version`, first waits until its version differs or [`WAIT_TIMEOUT`] has passed, or
     /// fails with [`TooManyWaiters`].
     ///
     /// Every command wakes all requests that wait here, and each of them asks the group once.
@@ -61,26 +65,26 @@ impl Changes {
         &self,
         group: &Group,
         key: &str,
-        after: Option<u64>,
+        after_version: Option<u64>,
     ) -> Result<Reply, Failure> {
-        let until = Instant::now() + WAIT;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let mut stopping = self.stopping.clone();
         let mut permit = None;
         loop {
             // Read before the query: a change that the response lacks is in a later entry.
-            let seen = self.applied.progress().applied;
+            let applied_before_read = self.applied.progress().applied;
             let key = key.to_owned();
             let entry = group.read(&Get { key }).await?;
-            if after != Some(entry.version) {
+            if after_version != Some(entry.version) {
                 return Ok(entry);
             }
             if permit.is_none() {
                 permit = Some(self.admit()?);
             }
             let should_continue = tokio::select! {
-                applied = self.applied.wait_until_applied(seen.next()) => applied.is_some(),
+                applied = self.applied.wait_until_applied(applied_before_read.next()) => applied.is_some(),
                 _ = stopping.changed() => false,
-                () = sleep_until(until) => false,
+                () = sleep_until(deadline) => false,
             };
             if !should_continue {
                 return Ok(entry);

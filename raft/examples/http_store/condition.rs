@@ -78,8 +78,9 @@ impl Tags {
             .collect();
         // `If-Match` uses strong comparison, in which a weak tag matches nothing.
         let tags = Self::parse_list(&lines.join(","), name == IF_NONE_MATCH);
-        let expected = || format!("{name} must be * or 1 to {TAGS_MAX} quoted tags, such as \"7\"");
-        tags.map(Some).ok_or_else(expected)
+        let format_error =
+            || format!("{name} must be * or 1 to {TAGS_MAX} quoted tags, such as \"7\"");
+        tags.map(Some).ok_or_else(format_error)
     }
 
     fn parse_list(list: &str, accepts_weak: bool) -> Option<Self> {
@@ -90,17 +91,23 @@ impl Tags {
         let mut rest = list.trim_start_matches(SEPARATORS);
         let mut versions = Vec::new();
         for _ in 0..TAGS_MAX {
-            let weak = rest.strip_prefix("W/");
-            let (tag, after) = weak.unwrap_or(rest).strip_prefix('"')?.split_once('"')?;
+            let after_weak_prefix = rest.strip_prefix("W/");
+            let (tag, after_tag) = after_weak_prefix
+                .unwrap_or(rest)
+                .strip_prefix('"')?
+                .split_once('"')?;
             // Tags are compared as text. One that this store never issues, such as "07", is valid
             // and matches nothing.
-            let version = tag.parse::<u64>().ok().filter(|n| n.to_string() == tag);
-            versions.extend(version.filter(|_| accepts_weak || weak.is_none()));
-            rest = after.trim_start_matches(SEPARATORS);
+            let version = tag
+                .parse::<u64>()
+                .ok()
+                .filter(|number| number.to_string() == tag);
+            versions.extend(version.filter(|_| accepts_weak || after_weak_prefix.is_none()));
+            rest = after_tag.trim_start_matches(SEPARATORS);
             if rest.is_empty() {
                 return Some(Self::Versions(versions));
             }
-            if !after.trim_start().starts_with(',') {
+            if !after_tag.trim_start().starts_with(',') {
                 return None;
             }
         }

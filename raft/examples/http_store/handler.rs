@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// Maximum size of a value in bytes. With its key it fits into a command.
-const VALUE_MAX: usize = 1_000_000;
+const VALUE_BYTES_MAX: usize = 1_000_000;
 /// How long a client may take to send a value.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -41,9 +41,9 @@ where
         Method::PUT | Method::DELETE => write(group, &head, body).await,
         ref method => {
             let text = format!("{method} is not supported\n");
-            let rejected = response((StatusCode::METHOD_NOT_ALLOWED, text));
+            let rejection = response((StatusCode::METHOD_NOT_ALLOWED, text));
             Ok(with_header(
-                rejected,
+                rejection,
                 header::ALLOW,
                 "GET, HEAD, PUT, DELETE",
             ))
@@ -58,18 +58,23 @@ async fn read(
     head: &Parts,
 ) -> Result<Response<String>, Rejection> {
     let condition = Condition::parse(&head.headers).map_err(bad_request)?;
-    let after = query(head).map(|query| {
-        let version = query.strip_prefix("after=").and_then(|v| v.parse().ok());
+    let after_version = query(head).map(|query| {
+        let version = query
+            .strip_prefix("after=")
+            .and_then(|text| text.parse().ok());
         let expected = "the only parameter is `after`, a version that was read before";
         version.ok_or_else(|| bad_request(expected))
     });
-    let read_result = match changes.read(group, &key(head), after.transpose()?).await {
+    let read_result = match changes
+        .read(group, &key(head), after_version.transpose()?)
+        .await
+    {
         Ok(read_result) => read_result,
         Err(error) if error.is::<TooManyWaiters>() => {
             // Close the connection, or the client would keep its slot anyway.
-            let busy = response(failure(&Method::GET, &error));
-            let busy = with_header(busy, header::CONNECTION, "close");
-            return Ok(with_header(busy, header::RETRY_AFTER, "1"));
+            let busy_response = response(failure(&Method::GET, &error));
+            let busy_response = with_header(busy_response, header::CONNECTION, "close");
+            return Ok(with_header(busy_response, header::RETRY_AFTER, "1"));
         }
         Err(error) => return Err(failure(&Method::GET, &error)),
     };
@@ -94,17 +99,17 @@ where
     let value = receive(body).await.map_err(|error| {
         let reason = net_quic::explain(&*error);
         bad_request(format!(
-            "send text of at most {VALUE_MAX} bytes within {BODY_TIMEOUT:?}: {reason}"
+            "send text of at most {VALUE_BYTES_MAX} bytes within {BODY_TIMEOUT:?}: {reason}"
         ))
     })?;
     if head.method == Method::DELETE && !value.is_empty() {
         return Err(bad_request("DELETE takes no content"));
     }
     let reply = execute(group, head, &value, &condition).await?;
-    let done = response((StatusCode::NO_CONTENT, String::new()));
+    let no_content = response((StatusCode::NO_CONTENT, String::new()));
     Ok(match reply.version {
-        0 => done,
-        version => with_version(done, version),
+        0 => no_content,
+        version => with_version(no_content, version),
     })
 }
 
@@ -122,11 +127,11 @@ async fn execute(
             .check(read_result.version)
             .map_err(|_| precondition_failed())?;
         // An old spelling that is deleted meanwhile must not come back beside the canonical one.
-        let is_old = read_result
+        let has_old_spelling = read_result
             .key
             .as_ref()
             .is_some_and(|key| *key != canonical(key));
-        let condition = match is_old {
+        let condition = match has_old_spelling {
             true => condition.clone().and_exists(),
             false => condition.clone(),
         };
@@ -144,7 +149,7 @@ async fn execute(
         };
         match group.call(&command).await {
             Ok(reply) if !reply.is_rejected => return Ok(reply),
-            Ok(_) if is_old => {}
+            Ok(_) if has_old_spelling => {}
             Ok(_) => return Err(precondition_failed()),
             Err(error) => return Err(failure(&head.method, &error.into())),
         }
@@ -186,7 +191,7 @@ async fn receive<B>(body: B) -> Result<String, Failure>
 where
     B: Body<Data = Bytes, Error: Into<Failure>>,
 {
-    let body = timeout(BODY_TIMEOUT, Limited::new(body, VALUE_MAX).collect()).await??;
+    let body = timeout(BODY_TIMEOUT, Limited::new(body, VALUE_BYTES_MAX).collect()).await??;
     Ok(String::from_utf8(body.to_bytes().into())?)
 }
 

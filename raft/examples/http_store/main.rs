@@ -56,12 +56,12 @@ use unread::TimeoutWriter;
 
 /// Maximum number of connections. Without a limit, clients could leave the node no file descriptor
 /// for its log.
-const CONNECTIONS: usize = 256;
+const CONNECTIONS_MAX: usize = 256;
 /// Maximum number of requests that wait for a change. The remaining connections stay available for
 /// the writes that they wait for.
-const WAITERS: usize = CONNECTIONS * 3 / 4;
+const WAITERS_MAX: usize = CONNECTIONS_MAX * 3 / 4;
 /// How long a new connection has for its first request before it may be closed to make room.
-const GRACE: Duration = Duration::from_secs(2);
+const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(2);
 /// An idle connection is closed after this time. It must outlast the 60 s for which load balancers
 /// keep theirs, because a request that races with the close fails.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
@@ -136,9 +136,9 @@ impl Application for Store {
 
     fn apply(&mut self, command: Command) -> Reply {
         let (Command::Put { key, condition, .. } | Command::Delete { key, condition }) = &command;
-        let current = self.entries.get(key).map_or(0, |entry| entry.version);
+        let current_version = self.entries.get(key).map_or(0, |entry| entry.version);
         let mut reply = Reply::default();
-        if condition.check(current).is_err() {
+        if condition.check(current_version).is_err() {
             reply.is_rejected = true;
             return reply;
         }
@@ -167,10 +167,10 @@ impl Application for Store {
     }
 }
 
-/// Serves up to `limit` connections, each in its own task, which drops its `changes` when it ends.
-async fn serve(listener: TcpListener, limit: usize, group: Group, changes: Changes) {
-    let slots = Arc::new(Semaphore::new(limit));
-    let (full, is_full) = watch::channel(false);
+/// Serves up to `connections_max` connections, each in its own task, which drops its `changes` when it ends.
+async fn serve(listener: TcpListener, connections_max: usize, group: Group, changes: Changes) {
+    let slots = Arc::new(Semaphore::new(connections_max));
+    let (is_full_tx, is_full) = watch::channel(false);
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             // The process may be out of file descriptors. Others may be closed soon.
@@ -178,15 +178,15 @@ async fn serve(listener: TcpListener, limit: usize, group: Group, changes: Chang
             continue;
         };
         // Idle connections must not keep a new client out: ask them to close until a slot is free.
-        full.send_replace(slots.available_permits() == 0);
+        is_full_tx.send_replace(slots.available_permits() == 0);
         let slot = Arc::clone(&slots).acquire_owned().await;
-        full.send_replace(false);
+        is_full_tx.send_replace(false);
         let (group, changes, mut is_full) = (group.clone(), changes.clone(), is_full.clone());
         tokio::spawn(async move {
             let mut stopping = changes.stopping.clone();
             let must_close = async {
                 let must_make_room = async {
-                    sleep(GRACE).await;
+                    sleep(FIRST_REQUEST_GRACE).await;
                     let _ = is_full.wait_for(|is_full| *is_full).await;
                 };
                 tokio::select! {
@@ -194,8 +194,8 @@ async fn serve(listener: TcpListener, limit: usize, group: Group, changes: Chang
                     () = must_make_room => {}
                 }
             };
-            let (receiving, sending) = stream.into_split();
-            let stream = TokioIo::new(tokio::io::join(receiving, TimeoutWriter::new(sending)));
+            let (read_half, write_half) = stream.into_split();
+            let stream = TokioIo::new(tokio::io::join(read_half, TimeoutWriter::new(write_half)));
             let service = service_fn(|request| {
                 let response = handler::respond(&group, &changes, request);
                 async { Ok::<_, Infallible>(response.await) }
@@ -219,12 +219,12 @@ async fn serve(listener: TcpListener, limit: usize, group: Group, changes: Chang
 }
 
 async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
-    let words: Vec<String> = env::args().skip(1).collect();
-    let [dir, addresses, run, node, http] = &words[..] else {
+    let args: Vec<String> = env::args().skip(1).collect();
+    let [dir, addresses, subcommand, node, http_address] = &args[..] else {
         return Err("usage: http_store DIR ADDRESS,ADDRESS,… run NODE HTTP-ADDRESS".into());
     };
-    if run != "run" {
-        return Err(format!("there is no command `{run}`").into());
+    if subcommand != "run" {
+        return Err(format!("there is no command `{subcommand}`").into());
     }
     // Install the handler first, so that a signal during startup also stops the node in order.
     let mut terminate = signal(SignalKind::terminate())?;
@@ -238,29 +238,29 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
         .start::<Raft, _>(node, Typed(Store::default()))
         .await?;
     let group = cluster.client()?.typed(Duration::from_secs(10));
-    let listener = TcpListener::bind(http).await;
-    let listener = listener.map_err(|error| format!("cannot listen at {http}: {error}"))?;
-    let (stop, stopping) = watch::channel(());
-    let changes = Changes::new(node.watch().clone(), stopping, WAITERS);
-    let serving = tokio::spawn(serve(listener, CONNECTIONS, group, changes));
+    let listener = TcpListener::bind(http_address).await;
+    let listener = listener.map_err(|error| format!("cannot listen at {http_address}: {error}"))?;
+    let (stop_tx, stopping) = watch::channel(());
+    let changes = Changes::new(node.watch().clone(), stopping, WAITERS_MAX);
+    let server_task = tokio::spawn(serve(listener, CONNECTIONS_MAX, group, changes));
     tokio::select! {
-        ended = node.wait() => return Ok(ended?),
+        node_result = node.wait() => return Ok(node_result?),
         _ = terminate.recv() => {}
     }
     // Stop accepting requests, then finish those in flight. A leader also transfers leadership.
-    serving.abort();
-    stop.send_replace(());
-    let _ = timeout(STOP_TIMEOUT, stop.closed()).await;
+    server_task.abort();
+    stop_tx.send_replace(());
+    let _ = timeout(STOP_TIMEOUT, stop_tx.closed()).await;
     Ok(node.shutdown().await?)
 }
 
 #[tokio::main]
 async fn main() {
     // A bounded queue, so that a stalled reader of standard error cannot block a node.
-    let (mut stderr, flush) = tracing_appender::non_blocking(std::io::stderr());
+    let (mut stderr, flush_guard) = tracing_appender::non_blocking(std::io::stderr());
     if let Err(error) = run(stderr.clone()).await {
         let _ = writeln!(stderr, "{}", net_quic::explain(&*error));
-        drop(flush);
+        drop(flush_guard);
         // Returning would wait for the store, which may hang.
         process::exit(1);
     }

@@ -8,7 +8,7 @@ use super::Store;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 /// Everything but the unreserved characters of RFC 3986.
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
+const ENCODED_CHARACTERS: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
@@ -18,7 +18,7 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
 pub(super) fn canonical(path: &str) -> String {
     let segments = path.split('/').map(|segment| {
         let bytes: Vec<u8> = percent_decode_str(segment).collect();
-        percent_encode(&bytes, ENCODED).to_string()
+        percent_encode(&bytes, ENCODED_CHARACTERS).to_string()
     });
     segments.collect::<Vec<_>>().join("/")
 }
@@ -37,16 +37,18 @@ impl Store {
             return path;
         }
         let key = canonical(&path);
-        let build = || {
+        let build_index = || {
             self.entries
                 .keys()
                 .filter_map(|key| index_entry(key))
                 .collect()
         };
-        let index = self.old_spellings.get_or_init(build);
+        let index = self.old_spellings.get_or_init(build_index);
         match index.range((key.clone(), String::new())..).next() {
-            Some((cached_key, old)) if *cached_key == key && !self.entries.contains_key(&key) => {
-                old.clone()
+            Some((canonical_key, old_spelling))
+                if *canonical_key == key && !self.entries.contains_key(&key) =>
+            {
+                old_spelling.clone()
             }
             _ => key,
         }

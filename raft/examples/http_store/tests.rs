@@ -1,4 +1,4 @@
-use super::{changes::WAIT, condition::FailedCondition, handler::failure, *};
+use super::{changes::WAIT_TIMEOUT, condition::FailedCondition, handler::failure, *};
 use consensus_core::{
     Index, StateMachine as _,
     service::Refusal,
@@ -18,26 +18,26 @@ use tokio::{
 #[test]
 fn write_with_unknown_outcome_is_not_reported_as_not_executed() {
     let status = |method, error: TypedCallError| failure(&method, &error.into()).0.as_u16();
-    let expired = || SessionError::Refused(Refusal::SessionExpired).into();
+    let expired_error = || SessionError::Refused(Refusal::SessionExpired).into();
     let ambiguous_errors: [TypedCallError; 4] = [
         SessionError::Unknown.into(),
         SessionError::AnswerTooLong { size: 2, limit: 1 }.into(),
         TypedError::ReplyLost("no such date".into()).into(),
-        expired(),
+        expired_error(),
     ];
     for error in ambiguous_errors {
         assert_eq!(status(Method::PUT, error), 504);
     }
-    let busy = SessionError::Refused(Refusal::Busy).into();
-    assert_eq!(status(Method::PUT, busy), 503);
-    assert_eq!(status(Method::GET, expired()), 503);
+    let busy_error = SessionError::Refused(Refusal::Busy).into();
+    assert_eq!(status(Method::PUT, busy_error), 503);
+    assert_eq!(status(Method::GET, expired_error()), 503);
 }
 
 /// If it ignored the field, a node that is not yet upgraded would keep a value that should expire.
 #[test]
 fn command_with_a_field_from_a_later_version_is_rejected() {
     #[derive(Serialize, Deserialize)]
-    enum Later {
+    enum LaterCommand {
         Put {
             key: String,
             value: String,
@@ -46,13 +46,13 @@ fn command_with_a_field_from_a_later_version_is_rejected() {
     }
     struct LaterStore;
     impl Application for LaterStore {
-        type Command = Later;
+        type Command = LaterCommand;
         type Query = ();
         type Reply = ();
-        fn apply(&mut self, _: Later) {}
+        fn apply(&mut self, _: LaterCommand) {}
         fn read(&self, (): ()) {}
     }
-    let put = Later::Put {
+    let put = LaterCommand::Put {
         key: "a".into(),
         value: "1".into(),
         expires: 5,
@@ -67,7 +67,7 @@ fn command_with_a_field_from_a_later_version_is_rejected() {
 #[tokio::test(start_paused = true)]
 async fn connection_is_closed_for_a_stalled_reader_but_not_for_a_slow_one() {
     let (server_end, mut client_end) = duplex(10);
-    let response =
+    let write_task =
         tokio::spawn(async move { TimeoutWriter::new(server_end).write_all(&[0; 100]).await });
     for _ in 0..8 {
         yield_now().await;
@@ -75,9 +75,9 @@ async fn connection_is_closed_for_a_stalled_reader_but_not_for_a_slow_one() {
         let bytes_read = client_end.read(&mut [0; 10]).await;
         assert_eq!(bytes_read.expect("it is open"), 10);
     }
-    let given_up = response.await.expect("it has not panicked");
+    let write_result = write_task.await.expect("it has not panicked");
     assert_eq!(
-        given_up.map_err(|error| error.kind()),
+        write_result.map_err(|error| error.kind()),
         Err(ErrorKind::TimedOut)
     );
 }
@@ -100,40 +100,40 @@ async fn waiting_request_survives_a_failover_and_ends_on_shutdown() {
     let group = client.typed(Duration::from_secs(60));
     put(&group, "old").await;
     let leader = cluster.leader().await;
-    let other = NodeId(leader.0 % 3 + 1);
-    let (stop, stopping) = watch::channel(());
-    let applied = cluster.node(other).watch().clone();
-    let changes = Changes::new(applied, stopping, WAITERS);
-    let old = changes.read(&group, "a", None).await.expect("it is read");
-    assert_eq!((old.version, &*old.value), (1, "old"));
+    let follower = NodeId(leader.0 % 3 + 1);
+    let (stop_tx, stopping) = watch::channel(());
+    let replica_watch = cluster.node(follower).watch().clone();
+    let changes = Changes::new(replica_watch, stopping, WAITERS_MAX);
+    let old_entry = changes.read(&group, "a", None).await.expect("it is read");
+    assert_eq!((old_entry.version, &*old_entry.value), (1, "old"));
 
-    let mut waiting = pin!(changes.read(&group, "a", Some(1)));
+    let mut waiting_read = pin!(changes.read(&group, "a", Some(1)));
     tokio::select! {
-        _ = waiting.as_mut() => panic!("nothing has changed"),
+        _ = waiting_read.as_mut() => panic!("nothing has changed"),
         () = cluster.stop(leader) => {}
     }
-    let (new, ()) = tokio::join!(waiting, put(&group, "new"));
-    let new = new.expect("it is read");
-    assert_eq!((new.version, &*new.value), (2, "new"));
+    let (new_entry, ()) = tokio::join!(waiting_read, put(&group, "new"));
+    let new_entry = new_entry.expect("it is read");
+    assert_eq!((new_entry.version, &*new_entry.value), (2, "new"));
 
-    stop.send_replace(());
-    let last = timeout(WAIT / 2, changes.read(&group, "a", Some(2))).await;
-    let last = last.expect("it waits no longer").expect("it is read");
-    assert_eq!(last.version, 2);
+    stop_tx.send_replace(());
+    let last_entry = timeout(WAIT_TIMEOUT / 2, changes.read(&group, "a", Some(2))).await;
+    let last_entry = last_entry.expect("it waits no longer").expect("it is read");
+    assert_eq!(last_entry.version, 2);
 }
 
 #[test]
 fn unconditional_writes_keep_their_released_encoding() {
     #[derive(Serialize, Deserialize)]
-    enum Released {
+    enum ReleasedCommand {
         Put { key: String, value: String },
     }
     struct ReleasedStore;
     impl Application for ReleasedStore {
-        type Command = Released;
+        type Command = ReleasedCommand;
         type Query = ();
         type Reply = Entry;
-        fn apply(&mut self, _: Released) -> Entry {
+        fn apply(&mut self, _: ReleasedCommand) -> Entry {
             Entry::default()
         }
         fn read(&self, (): ()) -> Entry {
@@ -141,14 +141,15 @@ fn unconditional_writes_keep_their_released_encoding() {
         }
     }
     let (key, value) = (String::from("a"), String::from("1"));
-    let current = typed::command::<Store>(&Command::Put {
+    let current_encoding = typed::command::<Store>(&Command::Put {
         key: key.clone(),
         value: value.clone(),
         condition: Condition::default(),
     });
-    let released = typed::command::<ReleasedStore>(&Released::Put { key, value }).unwrap();
-    assert_eq!(current.unwrap(), released);
-    let reply = Typed(Store::default()).apply(Index(1), &released);
+    let released_encoding =
+        typed::command::<ReleasedStore>(&ReleasedCommand::Put { key, value }).unwrap();
+    assert_eq!(current_encoding.unwrap(), released_encoding);
+    let reply = Typed(Store::default()).apply(Index(1), &released_encoding);
     assert_eq!(typed::reply::<ReleasedStore>(&reply).unwrap().version, 1);
 }
 
@@ -178,11 +179,11 @@ fn entity_tags_are_compared_as_rfc_9110_says() {
         let expected = (!matches_weakly)
             .then_some(())
             .ok_or(FailedCondition::IfNoneMatch);
-        let checked = check("if-none-match", lines, version);
-        assert_eq!(checked, Ok(expected), "{lines:?}");
+        let check_result = check("if-none-match", lines, version);
+        assert_eq!(check_result, Ok(expected), "{lines:?}");
     }
-    let too_many = r#""7","#.repeat(65);
-    for line in ["", "7", "\"7", r#""6" "7""#, r#"*, "7""#, &too_many] {
+    let too_many_tags = r#""7","#.repeat(65);
+    for line in ["", "7", "\"7", r#""6" "7""#, r#"*, "7""#, &too_many_tags] {
         assert!(check("if-none-match", &[line], 7).is_err(), "{line}");
     }
 }
@@ -197,20 +198,24 @@ struct Server {
 
 impl Server {
     /// The key `a` has the value `old` at version 1.
-    async fn start(connections: usize, waiters: usize) -> Self {
+    async fn start(connections_max: usize, waiters_max: usize) -> Self {
         let cluster = TestCluster::<Raft, _>::start(1, |_, _| Typed(Store::default())).await;
         let client = cluster.dir().client().unwrap();
         let group = client.typed(Duration::from_secs(60));
         put(&group, "old").await;
-        let (stop, stopping) = watch::channel(());
-        let changes = Changes::new(cluster.node(NodeId(1)).watch().clone(), stopping, waiters);
+        let (stop_tx, stopping) = watch::channel(());
+        let changes = Changes::new(
+            cluster.node(NodeId(1)).watch().clone(),
+            stopping,
+            waiters_max,
+        );
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        tokio::spawn(serve(listener, connections, group.clone(), changes));
+        tokio::spawn(serve(listener, connections_max, group.clone(), changes));
         Self {
             address,
             group,
-            _stop: stop,
+            _stop: stop_tx,
             _cluster: cluster,
         }
     }
@@ -242,15 +247,15 @@ fn status(response: &str) -> u16 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_condition_that_is_false_or_not_understood_changes_nothing() {
-    let server = Server::start(CONNECTIONS, WAITERS).await;
-    let date = "if-unmodified-since: Sun, 06 Nov 1994 08:49:37 GMT";
+    let server = Server::start(CONNECTIONS_MAX, WAITERS_MAX).await;
+    let date_header = "if-unmodified-since: Sun, 06 Nov 1994 08:49:37 GMT";
     for (request, header, body, expected) in [
         ("PUT /a", "if-match: \"2\"", "stale", 412),
         ("PUT /a", "if-none-match: *", "stale", 412),
         ("PUT /b", "if-match: *", "stale", 412),
         ("DELETE /a", "if-match: \"2\"", "", 412),
         ("PUT /a", "if-match: 1", "stale", 400),
-        ("PUT /a", date, "stale", 400),
+        ("PUT /a", date_header, "stale", 400),
         ("PUT /a", "if: ([\"2\"])", "stale", 400),
         ("PUT /a", "content-range: bytes 0-0/3", "s", 400),
         ("PUT /a", "content-encoding: gzip", "stale", 415),
@@ -266,9 +271,12 @@ async fn a_condition_that_is_false_or_not_understood_changes_nothing() {
         let response = server.send(request, header, body).await;
         assert_eq!(status(&response), expected, "{request} {header}");
     }
-    let unchanged = server.send("GET /a", "", "").await;
-    assert!(unchanged.contains("\r\netag: \"1\"\r\n"), "{unchanged}");
-    assert!(unchanged.ends_with("\r\n\r\nold"), "{unchanged}");
+    let get_response = server.send("GET /a", "", "").await;
+    assert!(
+        get_response.contains("\r\netag: \"1\"\r\n"),
+        "{get_response}"
+    );
+    assert!(get_response.ends_with("\r\n\r\nold"), "{get_response}");
 
     // Exactly one of several concurrent writers wins, and learns the tag for its next write.
     let writers = (0..8).map(|_| server.send("PUT /a", "if-match: \"1\"", "new"));
@@ -279,10 +287,10 @@ async fn a_condition_that_is_false_or_not_understood_changes_nothing() {
         responses[0].contains("\r\netag: \"2\"\r\n"),
         "{responses:?}"
     );
-    let deleted = server.send("DELETE /a", "if-match: \"2\"", "").await;
-    assert_eq!(status(&deleted), 204);
-    let created = server.send("PUT /a", "if-none-match: *", "first").await;
-    assert_eq!(status(&created), 204);
+    let delete_response = server.send("DELETE /a", "if-match: \"2\"", "").await;
+    assert_eq!(status(&delete_response), 204);
+    let create_response = server.send("PUT /a", "if-none-match: *", "first").await;
+    assert_eq!(status(&create_response), 204);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -291,12 +299,12 @@ async fn waiting_requests_and_idle_connections_leave_room_for_a_write() {
     let waiters = (0..6).map(|_| server.send("GET /a?after=1", "", ""));
     let mut waiters: JoinSet<_> = waiters.collect();
     for _ in 0..4 {
-        let rejected = waiters.join_next().await.unwrap().unwrap();
-        assert_eq!(status(&rejected), 503, "{rejected}");
-        assert!(rejected.contains("\r\nretry-after: 1\r\n"), "{rejected}");
+        let rejection = waiters.join_next().await.unwrap().unwrap();
+        assert_eq!(status(&rejection), 503, "{rejection}");
+        assert!(rejection.contains("\r\nretry-after: 1\r\n"), "{rejection}");
     }
     // These connections take the remaining slots, and never send a request.
-    let _idle = [
+    let _idle_connections = [
         TcpStream::connect(server.address).await.unwrap(),
         TcpStream::connect(server.address).await.unwrap(),
     ];
@@ -309,7 +317,7 @@ async fn waiting_requests_and_idle_connections_leave_room_for_a_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn spellings_of_a_path_name_one_key_and_hide_no_stored_value() {
-    let server = Server::start(CONNECTIONS, WAITERS).await;
+    let server = Server::start(CONNECTIONS_MAX, WAITERS_MAX).await;
     // Write the keys as release 0.1.2 does, before and after the index is built.
     for key in ["%7eann", "100%", "x@y", "x%40y"] {
         let put = Command::Put {

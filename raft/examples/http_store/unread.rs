@@ -19,12 +19,15 @@ const UNREAD_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct TimeoutWriter<W> {
     inner: W,
     /// Set while the client does not read.
-    until: Option<Pin<Box<Sleep>>>,
+    stall_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<W> TimeoutWriter<W> {
     pub(crate) const fn new(inner: W) -> Self {
-        Self { inner, until: None }
+        Self {
+            inner,
+            stall_timer: None,
+        }
     }
 }
 
@@ -34,15 +37,15 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for TimeoutWriter<W> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let sent = Pin::new(&mut self.inner).poll_write(context, bytes);
-        if sent.is_ready() {
-            self.until = None;
-            return sent;
+        let write_result = Pin::new(&mut self.inner).poll_write(context, bytes);
+        if write_result.is_ready() {
+            self.stall_timer = None;
+            return write_result;
         }
-        let until = self
-            .until
+        let stall_timer = self
+            .stall_timer
             .get_or_insert_with(|| Box::pin(sleep(UNREAD_TIMEOUT)));
-        ready!(until.as_mut().poll(context));
+        ready!(stall_timer.as_mut().poll(context));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 

@@ -11,35 +11,35 @@ use std::{net::SocketAddr, time::Duration};
 use tokio::time::{Instant, sleep};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Applies a command at most once, in a new session.
-pub(crate) async fn command(nodes: &Addresses, body: Bytes) -> Result<Bytes, Failure> {
+pub(crate) async fn command(addresses: &Addresses, body: Bytes) -> Result<Bytes, Failure> {
     // Sequence 0 opens the session. Replicas recognize a retry by its client ID and sequence number.
     let client = ClientId(random());
-    call(nodes, client, Sequence(0), Bytes::new()).await?;
-    let result = call(nodes, client, Sequence(1), body).await;
+    call(addresses, client, Sequence(0), Bytes::new()).await?;
+    let result = call(addresses, client, Sequence(1), body).await;
     result.map_err(|error| format!("the command may have been applied: {error}").into())
 }
 
 /// Runs a linearizable query, which needs no session.
-pub(crate) async fn query(nodes: &Addresses, body: Bytes) -> Result<Bytes, Failure> {
-    call(nodes, ClientId(0), Sequence(1), body).await
+pub(crate) async fn query(addresses: &Addresses, body: Bytes) -> Result<Bytes, Failure> {
+    call(addresses, ClientId(0), Sequence(1), body).await
 }
 
 /// Asks one node about its local state.
 pub(crate) async fn inspect(
-    node: SocketAddr,
+    address: SocketAddr,
     request: &Request,
 ) -> Result<Option<String>, Failure> {
-    match exchange(node, request).await? {
+    match exchange(address, request).await? {
         Response::Text { text } => Ok(text),
         _ => Err("unexpected response".into()),
     }
 }
 
 async fn call(
-    nodes: &Addresses,
+    addresses: &Addresses,
     client: ClientId,
     sequence: Sequence,
     body: Bytes,
@@ -52,21 +52,21 @@ async fn call(
     let deadline = Instant::now() + TIMEOUT;
     let mut last_error = String::new();
     while Instant::now() < deadline {
-        for node in nodes.values() {
-            last_error = match exchange(*node, &request).await {
+        for address in addresses.values() {
+            last_error = match exchange(*address, &request).await {
                 Ok(Response::Done { result }) => return Ok(result),
                 Ok(Response::Failed { reason }) => return Err(reason.into()),
                 Ok(Response::Text { .. }) => return Err("unexpected response".into()),
-                Ok(Response::Retry { reason }) => format!("{node}: {reason}"),
-                Err(error) => format!("{node}: {error}"),
+                Ok(Response::Retry { reason }) => format!("{address}: {reason}"),
+                Err(error) => format!("{address}: {error}"),
             };
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
     Err(format!("no leader responded within {TIMEOUT:?}; last tried {last_error}").into())
 }
 
-async fn exchange(node: SocketAddr, request: &Request) -> Result<Response, Failure> {
-    let mut connection = Connection::open(node, request).await?;
+async fn exchange(address: SocketAddr, request: &Request) -> Result<Response, Failure> {
+    let mut connection = Connection::open(address, request).await?;
     Ok(connection.receive().await?.0)
 }

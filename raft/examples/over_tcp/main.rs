@@ -77,14 +77,14 @@ const USAGE: &str = "usage: over_tcp DIR ADDRESS,… init | run NODE | put KEY V
                      | peek NODE KEY | status NODE";
 
 async fn run(stderr: NonBlocking) -> Result<(), Failure> {
-    let words: Vec<String> = env::args().skip(1).collect();
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let [dir, addresses, command @ ..] = &words[..] else {
+    let args: Vec<String> = env::args().skip(1).collect();
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let [dir, addresses, command @ ..] = &args[..] else {
         return Err(USAGE.into());
     };
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
     let addresses: Addresses = (1..).map(NodeId).zip(addresses?).collect();
-    let member = |id: &str| -> Result<NodeId, Failure> {
+    let parse_member_id = |id: &str| -> Result<NodeId, Failure> {
         let id = id.parse().ok().map(NodeId);
         let id = id.filter(|id| addresses.contains_key(id));
         Ok(id.ok_or(format!("NODE is a number from 1 to {}", addresses.len()))?)
@@ -94,7 +94,7 @@ async fn run(stderr: NonBlocking) -> Result<(), Failure> {
         ["run", id] => {
             let log = tracing_subscriber::fmt().with_writer(stderr);
             log.with_ansi(false).init();
-            return node::run(dir.as_ref(), member(id)?, addresses.clone()).await;
+            return node::run(dir.as_ref(), parse_member_id(id)?, addresses.clone()).await;
         }
         ["put", key, value] => {
             let (key, value) = (key.to_owned(), value.to_owned());
@@ -107,9 +107,11 @@ async fn run(stderr: NonBlocking) -> Result<(), Failure> {
         }
         ["peek", id, key] => {
             let key = key.to_owned();
-            client::inspect(addresses[&member(id)?], &Request::Peek { key }).await?
+            client::inspect(addresses[&parse_member_id(id)?], &Request::Peek { key }).await?
         }
-        ["status", id] => client::inspect(addresses[&member(id)?], &Request::Status {}).await?,
+        ["status", id] => {
+            client::inspect(addresses[&parse_member_id(id)?], &Request::Status {}).await?
+        }
         _ => return Err(USAGE.into()),
     };
     println!("{}", output.ok_or("not found")?);

@@ -36,7 +36,7 @@ const GROUP: GroupId = GroupId(0);
 // These three are tiny, so that a few commands show a snapshot transfer. Use 64 MiB in production.
 const SNAPSHOT_BYTES: usize = 64 << 10;
 const SEGMENT_BYTES: u64 = 1 << 20;
-const LOG_KEPT_FOR_FOLLOWERS: usize = 0;
+const LOG_BYTES_KEPT_FOR_FOLLOWERS: usize = 0;
 
 fn data_dir(dir: &Path, node: NodeId) -> PathBuf {
     dir.join(format!("data-{node}"))
@@ -45,8 +45,8 @@ fn data_dir(dir: &Path, node: NodeId) -> PathBuf {
 /// Formats the disks of a new cluster. `run` never formats one: a node on a blank disk has forgotten
 /// its votes, and could help to elect two leaders in one term.
 pub(crate) fn init(dir: &Path, addresses: &Addresses) -> Result<(), Failure> {
-    let created = fs::create_dir(dir);
-    created.map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
+    let create_result = fs::create_dir(dir);
+    create_result.map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
     let cluster = ClusterId(random());
     for node in addresses.keys().copied() {
         wal::format(&data_dir(dir, node), Identity { cluster, node })?;
@@ -93,15 +93,15 @@ pub(crate) async fn run(dir: &Path, node: NodeId, addresses: Addresses) -> Resul
         placement: Placement::Apart,
         ..runtime::Options::default()
     };
-    let protocol = raft::Options {
-        keep_bytes: LOG_KEPT_FOR_FOLLOWERS,
+    let protocol_options = raft::Options {
+        keep_bytes: LOG_BYTES_KEPT_FOR_FOLLOWERS,
         ..raft::Options::default()
     };
     let parts = NodeParts::<Raft, _> {
         node,
         boot: log.boot,
         members: Members::new(addresses.keys().copied())?,
-        protocol: Raft::within(protocol, FRAME_BYTES_MAX),
+        protocol: Raft::within(protocol_options, FRAME_BYTES_MAX),
         durable: log.durable(GROUP),
         recovered: log.records,
         disk: Box::new(log.wal),
@@ -112,18 +112,18 @@ pub(crate) async fn run(dir: &Path, node: NodeId, addresses: Addresses) -> Resul
     };
     let mut context = runtime::Context::default();
     context.own_disk = Some(OwnDisk::initial(log.disk));
-    let mut running = runtime::start_on(parts, Box::new(replica), Some(snapshots), &context)?;
+    let mut running_node = runtime::start_on(parts, Box::new(replica), Some(snapshots), &context)?;
 
     let server = Server {
         cluster,
-        inbox: running.inbox().clone(),
-        handle: running.handle().clone(),
-        watch: running.watch(),
+        inbox: running_node.inbox().clone(),
+        handle: running_node.handle().clone(),
+        watch: running_node.watch(),
         transfers,
         state,
     };
     tokio::spawn(Arc::new(server).accept(listener));
-    Ok(running.wait().await?)
+    Ok(running_node.wait().await?)
 }
 
 struct Server {
@@ -162,8 +162,8 @@ impl Server {
                 return transport::receive(connection, from, &self.inbox).await;
             }
             Request::Snapshot { from, manifest, .. } => {
-                let received = self.transfers.receive(connection, from, manifest).await;
-                return received
+                let receive_result = self.transfers.receive(connection, from, manifest).await;
+                return receive_result
                     .inspect_err(|error| tracing::warn!("snapshot not received: {error}"));
             }
             Request::Call {
@@ -186,9 +186,9 @@ impl Server {
     fn status(&self) -> Option<String> {
         let log = self.watch.status().log?;
         let (commit, compacted) = (log.commit.0, log.base.0);
-        let received = self.transfers.received.load(Relaxed);
+        let received_count = self.transfers.received.load(Relaxed);
         Some(format!(
-            "role {:?}\ncommit {commit}\ncompacted {compacted}\nsnapshots_received {received}",
+            "role {:?}\ncommit {commit}\ncompacted {compacted}\nsnapshots_received {received_count}",
             log.role
         ))
     }

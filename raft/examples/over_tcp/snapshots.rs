@@ -43,9 +43,9 @@ pub(crate) struct Transfers {
     addresses: Addresses,
     /// The node may call the keeper from a thread outside tokio.
     runtime: Handle,
-    sending: Mutex<BTreeSet<(NodeId, SnapshotId)>>,
+    sends_in_progress: Mutex<BTreeSet<(NodeId, SnapshotId)>>,
     /// Held while a snapshot arrives, because two transfers of one snapshot would share a file.
-    receiving: Mutex<()>,
+    receive_lock: Mutex<()>,
 }
 
 impl SnapshotKeeper for Keeper {
@@ -54,10 +54,12 @@ impl SnapshotKeeper for Keeper {
         self.0.runtime.spawn(async move {
             let id = manifest.id;
             // The outer error is a panic in the application, which produces the chunks.
-            let stored = spawn_blocking(move || writer.store.keep(&manifest, chunks)).await;
-            let stored = stored.map_err(Failure::from).and_then(|stored| Ok(stored?));
+            let store_result = spawn_blocking(move || writer.store.keep(&manifest, chunks)).await;
+            let store_result = store_result
+                .map_err(Failure::from)
+                .and_then(|store_result| Ok(store_result?));
             // The service takes no further snapshot until it has one of these two reports.
-            transfers.reports.tell(match stored {
+            transfers.reports.tell(match store_result {
                 Ok(manifest) => SnapshotReport::Kept(manifest),
                 Err(error) => {
                     tracing::warn!("cannot store a snapshot: {error}");
@@ -71,7 +73,7 @@ impl SnapshotKeeper for Keeper {
         let transfers = Arc::clone(&self.0);
         self.0.runtime.spawn(async move {
             let id = manifest.id;
-            if !transfers.sending.lock().await.insert((peer, id)) {
+            if !transfers.sends_in_progress.lock().await.insert((peer, id)) {
                 return;
             }
             if let Err(error) = transfers.send(peer, manifest).await {
@@ -80,7 +82,7 @@ impl SnapshotKeeper for Keeper {
             // Report `Failed` even after a success, because the peer may have crashed or ignored the
             // snapshot. Raft disregards the report if the peer has acknowledged it by then.
             sleep(ACKNOWLEDGE_WITHIN).await;
-            transfers.sending.lock().await.remove(&(peer, id));
+            transfers.sends_in_progress.lock().await.remove(&(peer, id));
             transfers.reports.tell(SnapshotReport::Failed { peer, id });
         });
     }
@@ -116,8 +118,8 @@ impl Transfers {
             node,
             addresses,
             runtime: Handle::current(),
-            sending: Mutex::default(),
-            receiving: Mutex::default(),
+            sends_in_progress: Mutex::default(),
+            receive_lock: Mutex::default(),
         }
     }
 
@@ -145,7 +147,7 @@ impl Transfers {
         from: NodeId,
         manifest: Manifest,
     ) -> Result<(), Failure> {
-        let _receiving = self.receiving.lock().await;
+        let _receive_guard = self.receive_lock.lock().await;
         // `None` means that an earlier transfer has stored this snapshot.
         if let Some(mut file) = block_in_place(|| self.store.receive(&manifest))? {
             if let Err(error) = self.fill(&mut file, connection, from).await {

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, mem, net::SocketAddr, time::Duration};
 use tokio::{sync::mpsc, time::sleep};
 
 /// Batches that may wait for one peer. Further batches are dropped, and Raft retransmits.
-const QUEUED_BATCHES: usize = 256;
+const QUEUED_BATCHES_MAX: usize = 256;
 /// Below the election timeout, so that a restarted node soon hears from its leader.
 const RECONNECT_AFTER: Duration = Duration::from_millis(50);
 
@@ -29,7 +29,7 @@ impl Tcp {
     pub(crate) fn new(cluster: ClusterId, from: NodeId, addresses: &Addresses) -> Self {
         let mut peers = BTreeMap::new();
         for (id, address) in addresses.iter().filter(|(id, _)| **id != from) {
-            let (queue, batches) = mpsc::channel(QUEUED_BATCHES);
+            let (queue, batches) = mpsc::channel(QUEUED_BATCHES_MAX);
             tokio::spawn(send(*address, Request::Messages { cluster, from }, batches));
             let batch = Vec::new();
             peers.insert(*id, Peer { batch, queue });
@@ -60,8 +60,8 @@ async fn send(address: SocketAddr, hello: Request, mut batches: mpsc::Receiver<V
         if connection.is_none() {
             connection = Connection::open(address, &hello).await.ok();
         }
-        if let Some(open) = &mut connection
-            && open.send_encoded(&batch).await.is_ok()
+        if let Some(open_connection) = &mut connection
+            && open_connection.send_encoded(&batch).await.is_ok()
         {
             continue;
         }

@@ -125,7 +125,7 @@ async fn receive_snapshot(
     };
     // The previous stream holds this lock until it notices that it was preempted, or has finished
     // verifying.
-    let mut slot = tokio::select! {
+    let mut partial_snapshot_slot = tokio::select! {
         guard = transfers.partial_snapshot.lock() => guard,
         // The sender may have timed out and offered again. Give up, because streams are scarce.
         () = turn.wait_until_revoked() => return Err(preempted_error()),
@@ -134,7 +134,7 @@ async fn receive_snapshot(
         return Err(preempted_error());
     }
     let task_transfers = Arc::clone(transfers);
-    let (partial_snapshot, offered_manifest) = (slot.take(), manifest.clone());
+    let (partial_snapshot, offered_manifest) = (partial_snapshot_slot.take(), manifest.clone());
     let open_task = blocking(move || {
         task_transfers.write(|store| match partial_snapshot {
             Some(partial_snapshot) if *partial_snapshot.manifest() == offered_manifest => {
@@ -154,12 +154,12 @@ async fn receive_snapshot(
     };
     let offset = incoming.offset();
     if let Err(error) = write_message(responses, &TransferMessage::Go { offset }).await {
-        *slot = Some(incoming);
+        *partial_snapshot_slot = Some(incoming);
         return Err(error);
     }
     let (mut stream, early_bytes) = frames.into_parts();
     if !early_bytes.is_empty() {
-        *slot = Some(incoming);
+        *partial_snapshot_slot = Some(incoming);
         return Err(stream_lost("data arrived before it was requested"));
     }
     let mut last_report_at = Instant::now();
@@ -173,14 +173,14 @@ async fn receive_snapshot(
                     blocking(move || drop(incoming)).await;
                     return Err(BulkError::Ended);
                 }
-                *slot = Some(incoming);
+                *partial_snapshot_slot = Some(incoming);
                 return Err(preempted_error());
             }
         };
-        let count = match read_result {
-            Ok(Ok(Some(count))) => count,
+        let chunk_count = match read_result {
+            Ok(Ok(Some(chunk_count))) => chunk_count,
             other => {
-                *slot = Some(incoming);
+                *partial_snapshot_slot = Some(incoming);
                 return Err(match other {
                     Err(_) => BulkError::Stalled(deadline),
                     Ok(Err(error)) => stream_lost(error),
@@ -188,7 +188,7 @@ async fn receive_snapshot(
                 });
             }
         };
-        chunks.truncate(count);
+        chunks.truncate(chunk_count);
         let (returned_incoming, write_result) =
             blocking(move || write_all(incoming, &chunks)).await;
         incoming = returned_incoming;
@@ -203,7 +203,7 @@ async fn receive_snapshot(
             let bytes = incoming.offset();
             transfers.record_receive_progress(from, &manifest, bytes);
             if let Err(error) = write_message(responses, &TransferMessage::At { bytes }).await {
-                *slot = Some(incoming);
+                *partial_snapshot_slot = Some(incoming);
                 return Err(error);
             }
         }

@@ -81,13 +81,13 @@ impl Exchange {
     /// Runs for as long as the connection is usable. Returns why it is not.
     pub(crate) async fn run(
         &self,
-        mut send: SendStream,
+        mut send_stream: SendStream,
         mut frames: FrameReader,
         frame_deadline: Duration,
     ) -> CloseReason {
         if self.is_supported {
             frames.set_limits(FRAME_BYTES_MAX, frame_deadline);
-            let result = tokio::try_join!(self.send(&mut send), self.receive(&mut frames));
+            let result = tokio::try_join!(self.send(&mut send_stream), self.receive(&mut frames));
             if let Err(close_reason) = result {
                 return close_reason;
             }
@@ -97,13 +97,13 @@ impl Exchange {
 
     async fn send(&self, stream: &mut SendStream) -> Result<(), CloseReason> {
         let _ = stream.set_priority(PRIORITY);
-        let mut complete = Some(Announcement::Complete);
+        let mut completion_marker = Some(Announcement::Complete);
         loop {
             let mut bytes = Vec::new();
             for announcement in self
                 .take_unsent_announcements()
                 .into_iter()
-                .chain(complete.take())
+                .chain(completion_marker.take())
             {
                 let start = bytes.len();
                 bytes.extend([0; PREFIX_BYTES]);
@@ -131,9 +131,9 @@ impl Exchange {
 
     /// Takes the local changes that the peer has not been sent.
     pub(super) fn take_unsent_announcements(&self) -> Vec<Announcement> {
-        let unsent = self.settings.take_unsent(self.connection);
+        let unsent_settings = self.settings.take_unsent(self.connection);
         let have_same_values = |a: &(Scope, _), b: &(Scope, _)| a.0.is_some() && a.1 == b.1;
-        let runs = unsent.chunk_by(have_same_values);
+        let runs = unsent_settings.chunk_by(have_same_values);
         let mut announcements = Vec::new();
         for run in runs.flat_map(|run| run.chunks(GROUPS_PER_FRAME)) {
             let groups = run.iter().filter_map(|(scope, _)| *scope);

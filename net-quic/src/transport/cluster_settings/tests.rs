@@ -25,11 +25,15 @@ struct Link {
 }
 
 impl Link {
-    fn new(local: &Arc<ClusterSettings>, remote: &Arc<ClusterSettings>, id: u16) -> Self {
+    fn new(
+        local: &Arc<ClusterSettings>,
+        remote: &Arc<ClusterSettings>,
+        remote_node_id: u16,
+    ) -> Self {
         let link = Self {
             local: Arc::clone(local),
             sender: Exchange::new(remote, NodeId(1), SETTINGS_SINCE),
-            receiver: Exchange::new(local, NodeId(id), SETTINGS_SINCE),
+            receiver: Exchange::new(local, NodeId(remote_node_id), SETTINGS_SINCE),
         };
         link.flush();
         assert_eq!(link.verdict(GROUP), Verdict::Incomplete);
@@ -39,14 +43,14 @@ impl Link {
 
     /// Returns the number of frames.
     fn flush(&self) -> usize {
-        let unsent = self.sender.take_unsent_announcements();
-        for announcement in &unsent {
+        let announcements = self.sender.take_unsent_announcements();
+        for announcement in &announcements {
             let mut bytes = Vec::new();
             announcement.encode(&mut bytes);
             let decoded = Announcement::decode(bytes.into());
             self.receiver.apply(decoded.unwrap());
         }
-        unsent.len()
+        announcements.len()
     }
 
     fn verdict(&self, group: GroupId) -> Verdict {
@@ -147,11 +151,17 @@ fn a_limit_rules_out_only_longer_durations() {
         (("timeout", "2s"), Verdict::Differs),
         (("timeout", "long"), Verdict::Differs),
     ] {
-        let (limited, other) = (
+        let (node_with_limit, other) = (
             node_with_settings(&[("timeout_at_most", "1.5s")]),
             node_with_settings(&[other]),
         );
-        assert_eq!(Link::new(&limited, &other, 2).verdict(GROUP), verdict);
-        assert_eq!(Link::new(&other, &limited, 2).verdict(GROUP), verdict);
+        assert_eq!(
+            Link::new(&node_with_limit, &other, 2).verdict(GROUP),
+            verdict
+        );
+        assert_eq!(
+            Link::new(&other, &node_with_limit, 2).verdict(GROUP),
+            verdict
+        );
     }
 }

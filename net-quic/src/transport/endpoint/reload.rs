@@ -28,15 +28,15 @@ impl Endpoint {
         let mut current = self.identity();
         self.check_replacement(&current, identity)?;
         let limits = &self.shared.limits;
-        let server = quic::server_config(identity, limits)?;
-        let client = quic::client_config(identity, tls::PEER_ALPN, limits)?;
-        let revoked = RevokedCertificates::from_crls(identity.revoked())?;
-        self.shared.quinn.set_server_config(Some(server));
-        let dialer = self.shared.dialer_config.write();
-        *dialer.unwrap_or_else(PoisonError::into_inner) = client;
+        let server_config = quic::server_config(identity, limits)?;
+        let client_config = quic::client_config(identity, tls::PEER_ALPN, limits)?;
+        let revoked_certificates = RevokedCertificates::from_crls(identity.revoked())?;
+        self.shared.quinn.set_server_config(Some(server_config));
+        let dialer_config = self.shared.dialer_config.write();
+        *dialer_config.unwrap_or_else(PoisonError::into_inner) = client_config;
         let not_after = identity.name().not_after;
         self.shared.not_after.send_replace(not_after);
-        self.shared.revoked.send_replace(revoked);
+        self.shared.revoked.send_replace(revoked_certificates);
         current.clone_from(identity);
         Ok(())
     }
@@ -83,7 +83,7 @@ impl Endpoint {
         let shared = &*self.shared;
         let config = &quic::client_config(candidate, tls::PROBE_ALPN, &shared.limits)?;
         let peers = shared.peer_table.all().into_iter();
-        let connected = peers.filter_map(|peer| {
+        let probe_futures = peers.filter_map(|peer| {
             let (node, address) = (peer.node, peer.connection()?.remote_address());
             Some(async move {
                 (
@@ -92,7 +92,7 @@ impl Endpoint {
                 )
             })
         });
-        let probes: Vec<_> = connected.collect();
+        let probes: Vec<_> = probe_futures.collect();
         Ok(join_all(probes).await)
     }
 }

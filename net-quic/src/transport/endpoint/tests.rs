@@ -146,10 +146,10 @@ async fn count_warnings_on_close(reason: &[u8]) -> u64 {
 async fn reporting_a_stopped_replica_touches_no_other_group() {
     let endpoint = bind(&ClusterCa::generate(CLUSTER).unwrap());
     let (counts_tx, mut counts) = mpsc::unbounded_channel();
-    let (first, other, reporter) = (GroupId(1), GroupId(2), GroupId(3));
+    let (notified_group, other_group, reporting_group) = (GroupId(1), GroupId(2), GroupId(3));
     let mut previous_handler: Weak<dyn Deliver> =
         Weak::<TypedHandler<Message, ReferenceCounter>>::new();
-    for group in [other, first] {
+    for group in [other_group, notified_group] {
         let counts_tx = counts_tx.clone();
         let _peers = endpoint.peers(
             group,
@@ -160,8 +160,8 @@ async fn reporting_a_stopped_replica_touches_no_other_group() {
         );
         previous_handler = Arc::downgrade(&endpoint.shared.group_handler(group).unwrap());
     }
-    let report = endpoint.weak_report_unreachable(reporter);
-    report(NodeId(2), Some(first));
+    let report = endpoint.weak_report_unreachable(reporting_group);
+    report(NodeId(2), Some(notified_group));
     assert_eq!(counts.try_recv(), Ok(1));
     assert!(counts.try_recv().is_err(), "another group was told");
 }
@@ -193,8 +193,11 @@ fn bind_shared(authority: &ClusterCa) -> Endpoint {
 
 /// Waits until node 3 is connected with `disk`.
 async fn wait_until_connected(endpoint: &Endpoint, disk: DiskId) {
-    let connected = endpoint.weak_connected_disks();
-    until("node 3 is connected", || connected(NODE_3) == Some(disk)).await;
+    let connected_disk_of = endpoint.weak_connected_disks();
+    until("node 3 is connected", || {
+        connected_disk_of(NODE_3) == Some(disk)
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -227,43 +230,48 @@ async fn a_member_of_another_group_is_listed_until_its_removal_commits() {
 async fn a_host_accepts_any_disk_and_prefers_the_higher_ranked() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = bind_shared(&authority);
-    let [first, second, third] = [77, 78, 79].map(|device: u128| DiskId(device << 64));
-    endpoint.set_first_disks(&[(NODE_3, first)].into());
+    let [first_disk, second_disk, third_disk] =
+        [77, 78, 79].map(|device: u128| DiskId(device << 64));
+    endpoint.set_first_disks(&[(NODE_3, first_disk)].into());
     let hello = |disk: DiskId| hostile::Hello {
         disk: disk.0,
         ..hostile::Hello::of(CLUSTER, NODE_3.0, 1)
     };
-    let (replaced, _streams) = dial(&endpoint, &authority, &hello(second)).await;
-    wait_until_connected(&endpoint, second).await;
+    let (replaced_peer, _streams) = dial(&endpoint, &authority, &hello(second_disk)).await;
+    wait_until_connected(&endpoint, second_disk).await;
     // A second machine with the same node ID.
-    let (rejected, _streams) = dial(&endpoint, &authority, &hello(third)).await;
-    let reason = rejected.connection.closed().await.to_string();
+    let (rejected_peer, _streams) = dial(&endpoint, &authority, &hello(third_disk)).await;
+    let reason = rejected_peer.connection.closed().await.to_string();
     assert!(reason.contains("another disk"), "{reason}");
-    let (_first, _streams) = dial(&endpoint, &authority, &hello(first)).await;
-    wait_until_connected(&endpoint, first).await;
-    replaced.connection.closed().await;
+    let (_first, _streams) = dial(&endpoint, &authority, &hello(first_disk)).await;
+    wait_until_connected(&endpoint, first_disk).await;
+    replaced_peer.connection.closed().await;
 
     // A group that runs here was bootstrapped with that disk.
     let (_group, membership_rx) = single_member_group(NODE_3, DiskId::default());
-    endpoint.follow_other_group(GroupId(9), membership_rx, Box::new(move |_| Some(second)));
+    endpoint.follow_other_group(
+        GroupId(9),
+        membership_rx,
+        Box::new(move |_| Some(second_disk)),
+    );
     let peer = endpoint.shared.peer_table.find(NODE_3).unwrap();
     until("the group is known", || peer.is_member()).await;
-    let (_second, _streams) = dial(&endpoint, &authority, &hello(second)).await;
-    wait_until_connected(&endpoint, second).await;
+    let (_second, _streams) = dial(&endpoint, &authority, &hello(second_disk)).await;
+    wait_until_connected(&endpoint, second_disk).await;
 }
 
 #[tokio::test]
 async fn a_shared_host_takes_group_zero_only_from_admitted_disks_while_its_replica_runs() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = bind_shared(&authority);
-    let (group_zero, [first, blank]) = (
+    let (group_zero, [first_disk, blank_disk]) = (
         GroupId(0),
         [77, 78].map(|device: u128| DiskId(device << 64)),
     );
     endpoint
         .bootstrap()
-        .set_group_disks(Box::new(move |_, _| Some(first)));
-    endpoint.set_first_disks(&[(NODE_3, first)].into());
+        .set_group_disks(Box::new(move |_, _| Some(first_disk)));
+    endpoint.set_first_disks(&[(NODE_3, first_disk)].into());
     let hello = |disk: DiskId| hostile::Hello {
         disk: disk.0,
         ..hostile::Hello::of(CLUSTER, NODE_3.0, 1)
@@ -271,15 +279,15 @@ async fn a_shared_host_takes_group_zero_only_from_admitted_disks_while_its_repli
     let peer = endpoint.shared.peer_table.find(NODE_3).unwrap();
     let drop_reason = |group| endpoint.shared.reason_not_to_admit(&peer, group);
 
-    let _blank = dial(&endpoint, &authority, &hello(blank)).await;
-    wait_until_connected(&endpoint, blank).await;
+    let _blank = dial(&endpoint, &authority, &hello(blank_disk)).await;
+    wait_until_connected(&endpoint, blank_disk).await;
     assert_eq!(drop_reason(group_zero), Some(Counter::DroppedEarly));
     endpoint.follow_rosters(OwnDisk::initial(endpoint.shared.hello.disk), None);
     assert_eq!(drop_reason(group_zero), Some(Counter::OtherDisk));
     assert_eq!((drop_reason(GroupId(1)), peer.is_connected()), (None, true));
 
-    let _first = dial(&endpoint, &authority, &hello(first)).await;
-    wait_until_connected(&endpoint, first).await;
+    let _first = dial(&endpoint, &authority, &hello(first_disk)).await;
+    wait_until_connected(&endpoint, first_disk).await;
     assert_eq!(drop_reason(group_zero), None);
     endpoint.unregister_group(group_zero);
     assert_eq!(drop_reason(group_zero), Some(Counter::DroppedEarly));

@@ -77,10 +77,10 @@ pub(crate) async fn run(
         _ => return Ok(PeerPosition::default()),
     };
     let hello = &established.hello;
-    let disk = (peer.node, hello.disk);
+    let peer_disk = (peer.node, hello.disk);
     // A clone of an idle node lacks no record. In the other relations the records decide, and the
     // connected process may be the copy.
-    if shared.witness.relation_of(disk, &lineage) == Some(Relation::Successor)
+    if shared.witness.relation_of(peer_disk, &lineage) == Some(Relation::Successor)
         && let Some(address) = running_original_address(connection, peer, hello).await
     {
         return Err(reject_copy(connection, Evidence::OriginalRuns(address)));
@@ -100,7 +100,7 @@ pub(crate) async fn run(
         Relation::Superseded => reject_stale(ConnectionRejected::Superseded),
         Relation::Copy(evidence) => Err(reject_copy(connection, evidence)),
     };
-    shared.witness.observe(disk, lineage, decide)
+    shared.witness.observe(peer_disk, lineage, decide)
 }
 
 async fn send_and_receive(

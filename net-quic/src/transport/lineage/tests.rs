@@ -28,27 +28,32 @@ impl Lineage {
 
 #[test]
 fn no_sequence_of_restarts_looks_like_a_copy() {
-    let (mut stored, mut witnessed, mut position) = (Lineage::first(), Vec::new(), 0);
+    let (mut stored_lineage, mut witnessed_lineages, mut position) =
+        (Lineage::first(), Vec::new(), 0);
     for boot in 2..4 * STARTS_MAX as u32 {
         let start = Start {
             boot: Boot(boot),
             nonce: boot.into(),
             position,
         };
-        let running = stored.followed_by(start).write((boot % 3).into());
-        for earlier in &witnessed {
-            assert_eq!(running.relation_to(earlier), Successor, "{earlier:?}");
+        let running_lineage = stored_lineage.followed_by(start).write((boot % 3).into());
+        for earlier in &witnessed_lineages {
+            assert_eq!(
+                running_lineage.relation_to(earlier),
+                Successor,
+                "{earlier:?}"
+            );
         }
-        assert_eq!(running.relation_to(&running.write(1)), Same);
-        assert!(running.starts().count() <= STARTS_MAX);
-        position = running.position;
+        assert_eq!(running_lineage.relation_to(&running_lineage.write(1)), Same);
+        assert!(running_lineage.starts().count() <= STARTS_MAX);
+        position = running_lineage.position;
         // Some starts find the disk full, and once the operator deletes the file.
         match boot {
-            100 => stored = Lineage::new(start),
+            100 => stored_lineage = Lineage::new(start),
             _ if boot % 5 < 2 => {}
-            _ => stored = running.clone(),
+            _ => stored_lineage = running_lineage.clone(),
         }
-        witnessed.push(running);
+        witnessed_lineages.push(running_lineage);
     }
 }
 
@@ -94,13 +99,13 @@ fn a_peer_that_met_the_copy_first_does_not_stop_the_original() {
 #[test]
 fn an_accepted_copy_replaces_the_original() {
     let original = Lineage::first().write(90);
-    let accepted = Lineage {
+    let accepted_copy = Lineage {
         generation: 1,
         ..Lineage::first().restart(2)
     };
-    assert_eq!(accepted.restart(2).relation_to(&original), Successor);
+    assert_eq!(accepted_copy.restart(2).relation_to(&original), Successor);
     assert_eq!(
-        original.restart(1).relation_to(&accepted),
+        original.restart(1).relation_to(&accepted_copy),
         Copy(LostStart(Boot(2)))
     );
 }

@@ -13,11 +13,11 @@ const PEER: NodeId = NodeId(3);
 /// A settled roster in which the peer is an unnamed voter, or an unnamed learner.
 fn roster(is_learner: bool) -> Roster {
     let mut members = Membership::default();
-    let list = match is_learner {
+    let role_members = match is_learner {
         true => &mut members.learners,
         false => &mut members.voters,
     };
-    list.push(Member {
+    role_members.push(Member {
         node: PEER,
         disk: DiskId::default(),
         context: bytes::Bytes::new(),
@@ -25,26 +25,26 @@ fn roster(is_learner: bool) -> Roster {
     Roster::new(Index(10), members, Index(10), Standing::Initial)
 }
 
-/// Whether `second` may connect while `first` is connected, and after that connection has ended.
+/// Whether `dialing_standing` may connect while `connected_standing` is connected, and after that connection has ended.
 fn may_connect(
     roster: Roster,
-    accepted: AcceptedDisks,
-    first: Standing,
-    second: Standing,
+    accepted_disks: AcceptedDisks,
+    connected_standing: Standing,
+    dialing_standing: Standing,
 ) -> [bool; 2] {
-    let peer = PeerState {
-        claim: Some(Claim::new(DiskId(1 << 64), first)),
+    let peer_state = PeerState {
+        claim: Some(Claim::new(DiskId(1 << 64), connected_standing)),
         ..PeerState::default()
     };
-    let claim = Claim::new(DiskId(2 << 64), second);
+    let claim = Claim::new(DiskId(2 << 64), dialing_standing);
     let admissions = Admissions::new(OwnDisk::initial(DiskId(9))).with_rosters([roster].into());
     let policy = DiskPolicy {
         admissions: &admissions,
-        accepted_disks: accepted,
+        accepted_disks,
         bootstrap_disk: None,
     };
     [false, true].map(|is_disconnected| {
-        let check_result = peer.check_disk((PEER, &claim), &policy, is_disconnected);
+        let check_result = peer_state.check_disk((PEER, &claim), &policy, is_disconnected);
         check_result.is_ok()
     })
 }

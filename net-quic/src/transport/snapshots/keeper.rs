@@ -80,21 +80,21 @@ impl SnapshotTransfers {
 
 /// Wraps `chunks` with a counter of the chunks produced.
 fn count_chunks(chunks: Chunks) -> (Arc<AtomicU64>, Chunks) {
-    let count = Arc::<AtomicU64>::default();
-    let counter = Arc::clone(&count);
+    let chunk_count = Arc::<AtomicU64>::default();
+    let counter = Arc::clone(&chunk_count);
     let chunks = chunks.inspect(move |_| {
         counter.fetch_add(1, Relaxed);
     });
-    (count, Chunks::new(chunks))
+    (chunk_count, Chunks::new(chunks))
 }
 
 /// Returns once no chunk has been produced for [`STALL_TIMEOUT`], or for [`FIRST_CHUNK_TIMEOUT`] while
 /// waiting for the application's first chunk. Returns the length of the stall.
-pub(super) async fn wait_for_stall(count: &AtomicU64) -> Duration {
+pub(super) async fn wait_for_stall(chunk_count: &AtomicU64) -> Duration {
     let (mut previous_count, mut last_progress_at) = (0, Instant::now());
     loop {
         sleep(STALL_TIMEOUT).await;
-        let current_count = count.load(Relaxed);
+        let current_count = chunk_count.load(Relaxed);
         // The first chunk holds the sessions; the application's state follows.
         let timeout = if current_count <= 1 {
             FIRST_CHUNK_TIMEOUT
@@ -176,13 +176,13 @@ impl SnapshotKeeper for SnapshotKeeperAdapter {
             tokio::select! {
                 _ = &mut done_rx => return,
                 () = transfers.wait_until_stopped() => return,
-                waited = wait_for_stall(&chunk_count) => tracing::error!(
+                stall_duration = wait_for_stall(&chunk_count) => tracing::error!(
                     group,
                     "a snapshot has made no progress for {} s: the application is copying a very \
                      large state, or it or the disk hangs. Other groups are not blocked, but this \
                      group's log grows until the snapshot completes. Restarting the replica \
                      restarts the snapshot",
-                    waited.as_secs()
+                    stall_duration.as_secs()
                 ),
             }
             drop(permit);

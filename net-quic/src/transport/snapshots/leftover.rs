@@ -16,10 +16,10 @@ impl SnapshotTransfers {
     /// Registers the function that returns the replica's applied index.
     pub(crate) fn register_applied_index(
         &self,
-        applied: impl Fn() -> Index + Send + Sync + 'static,
+        applied_index: impl Fn() -> Index + Send + Sync + 'static,
     ) {
         // There is only one replica, so this is set once.
-        let _ = self.applied_index.set(Box::new(applied));
+        let _ = self.applied_index.set(Box::new(applied_index));
     }
 
     /// Clears the incoming transfer from the status.
@@ -47,11 +47,11 @@ impl SnapshotTransfers {
         let Ok(mut slot) = self.partial_snapshot.try_lock() else {
             return true;
         };
-        let applied = self
+        let applied_index = self
             .applied_index
             .get()
-            .map_or(Index::ZERO, |applied| applied());
-        let obsolete_snapshot = slot.take_if(|incoming| incoming.manifest().index <= applied);
+            .map_or(Index::ZERO, |applied_index| applied_index());
+        let obsolete_snapshot = slot.take_if(|incoming| incoming.manifest().index <= applied_index);
         if let Some(obsolete_snapshot) = obsolete_snapshot {
             let transfers = Arc::clone(self);
             blocking(move || transfers.write(|store| store.discard(obsolete_snapshot))).await;

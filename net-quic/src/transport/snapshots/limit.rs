@@ -270,15 +270,16 @@ impl SnapshotTransfers {
         }
         let peers = shared.peer_table.all();
         let peer_count = peers.len();
-        let connected = peers.into_iter();
-        let connected = connected.filter_map(|peer| Some((peer.node, peer.connection()?)));
-        let connected: Vec<_> = connected.collect();
+        let connections = peers.into_iter();
+        let connections = connections.filter_map(|peer| Some((peer.node, peer.connection()?)));
+        let connections: Vec<_> = connections.collect();
         // Do not hold this across the wait: the endpoint closes its socket only when the last
         // reference is gone.
         drop(shared);
-        let to_query = connected.iter();
-        let to_query = to_query.filter(|(node, _)| !query_state.declined_nodes.contains(node));
-        let mut responses: FuturesUnordered<_> = to_query
+        let connections_to_query = connections.iter();
+        let connections_to_query =
+            connections_to_query.filter(|(node, _)| !query_state.declined_nodes.contains(node));
+        let mut responses: FuturesUnordered<_> = connections_to_query
             .map(|(node, connection)| {
                 let timeout = response_timeout(connection.rtt(), query_state.timed_out_rounds);
                 let response = bulk::query(connection, &request, timeout);
@@ -335,16 +336,16 @@ mod tests {
     #[test]
     fn response_timeout_grows_with_distance_and_after_each_late_response() {
         for round_trip in [0, 300, 1_200, 2_000].map(Duration::from_millis) {
-            let [first, second] =
+            let [first_timeout, second_timeout] =
                 [0, 1].map(|timed_out_rounds| response_timeout(round_trip, timed_out_rounds));
             assert!(
-                first >= RESPONSE_TIMEOUT + 2 * round_trip,
-                "{round_trip:?}: {first:?}"
+                first_timeout >= RESPONSE_TIMEOUT + 2 * round_trip,
+                "{round_trip:?}: {first_timeout:?}"
             );
-            assert_eq!(second, 2 * first);
+            assert_eq!(second_timeout, 2 * first_timeout);
         }
         let round_trip = Duration::from_secs(2);
-        let longest = response_timeout(round_trip, TIMEOUT_DOUBLINGS_MAX);
-        assert_eq!(response_timeout(round_trip, u32::MAX), longest);
+        let longest_timeout = response_timeout(round_trip, TIMEOUT_DOUBLINGS_MAX);
+        assert_eq!(response_timeout(round_trip, u32::MAX), longest_timeout);
     }
 }

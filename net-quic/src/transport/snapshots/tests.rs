@@ -84,26 +84,34 @@ fn file_names(dir: &Path) -> Vec<String> {
 #[test]
 fn a_second_offer_in_the_same_epoch_does_not_preempt_the_first() {
     let transfers = detached_transfers();
-    let (snapshot, other) = (SnapshotId(1), SnapshotId(2));
-    let first = transfers.accept_offer(Epoch::of_term(3), snapshot).unwrap();
-    assert!(transfers.accept_offer(Epoch::of_term(3), other).is_err());
-    assert!(!first.is_revoked());
-    drop(first);
-    assert!(transfers.accept_offer(Epoch::of_term(3), other).is_ok());
+    let (snapshot, other_snapshot) = (SnapshotId(1), SnapshotId(2));
+    let first_permit = transfers.accept_offer(Epoch::of_term(3), snapshot).unwrap();
+    assert!(
+        transfers
+            .accept_offer(Epoch::of_term(3), other_snapshot)
+            .is_err()
+    );
+    assert!(!first_permit.is_revoked());
+    drop(first_permit);
+    assert!(
+        transfers
+            .accept_offer(Epoch::of_term(3), other_snapshot)
+            .is_ok()
+    );
 }
 
 #[test]
 fn a_repeated_offer_of_a_snapshot_preempts_its_earlier_transfer() {
     let transfers = detached_transfers();
-    let first = transfers
+    let first_permit = transfers
         .accept_offer(Epoch::of_term(3), SnapshotId(1))
         .unwrap();
-    let same_epoch = transfers
+    let same_epoch_permit = transfers
         .accept_offer(Epoch::of_term(3), SnapshotId(1))
         .unwrap();
-    assert!(first.is_revoked() && !same_epoch.is_revoked());
+    assert!(first_permit.is_revoked() && !same_epoch_permit.is_revoked());
     // Closing the old stream must not revoke the new stream's permit.
-    drop(first);
+    drop(first_permit);
     assert!(
         transfers
             .accept_offer(Epoch::of_term(3), SnapshotId(2))
@@ -114,13 +122,13 @@ fn a_repeated_offer_of_a_snapshot_preempts_its_earlier_transfer() {
 #[test]
 fn later_leaders_snapshot_takes_precedence_and_an_earlier_one_is_rejected() {
     let transfers = detached_transfers();
-    let first = transfers
+    let first_permit = transfers
         .accept_offer(Epoch::of_term(3), SnapshotId(1))
         .unwrap();
-    let later_epoch = transfers
+    let later_epoch_permit = transfers
         .accept_offer(Epoch::of_term(4), SnapshotId(2))
         .unwrap();
-    assert!(first.is_revoked() && !later_epoch.is_revoked());
+    assert!(first_permit.is_revoked() && !later_epoch_permit.is_revoked());
     assert!(
         transfers
             .accept_offer(Epoch::of_term(3), SnapshotId(1))
@@ -167,9 +175,12 @@ async fn a_queued_snapshot_does_not_count_as_failed() {
         open_streams.push((stream, responses));
     }
     let epoch = manifest.epoch;
-    let sent = bulk::send(&shared, &transfers, NodeId(2), epoch, &manifest).await;
-    assert!(matches!(sent, Err(BulkError::Queued(_))), "{sent:?}");
-    transfers.finish_send(NodeId(2), manifest.id, &sent);
+    let send_result = bulk::send(&shared, &transfers, NodeId(2), epoch, &manifest).await;
+    assert!(
+        matches!(send_result, Err(BulkError::Queued(_))),
+        "{send_result:?}"
+    );
+    transfers.finish_send(NodeId(2), manifest.id, &send_result);
     assert_eq!(transfers.state().status.failed, 0);
 }
 
@@ -213,8 +224,8 @@ async fn stalled_snapshots_do_not_block_messages() {
     let mut peers = node_2.peers(GroupId(0), ArrivalSignal::default());
     peers.send(NodeId(1), bulk::TransferMessage::Have);
     peers.flush();
-    let arrived = timeout(Duration::from_secs(20), deliveries.0.notified());
-    assert!(arrived.await.is_ok(), "the message waits for the snapshots");
+    let arrival = timeout(Duration::from_secs(20), deliveries.0.notified());
+    assert!(arrival.await.is_ok(), "the message waits for the snapshots");
 }
 
 /// Verifying a large snapshot takes longer than the sender waits for a response, and the connection
@@ -231,30 +242,30 @@ async fn a_snapshot_that_is_still_being_verified_is_offered_again() {
     node_1.set_members([(NodeId(2), node_2.local_address().unwrap())].into());
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let open = |name| SnapshotStore::open(Arc::new(RealFileSystem), &dir.join(name), CLUSTER);
-    let store = open("one").unwrap();
+    let open_store = |name| SnapshotStore::open(Arc::new(RealFileSystem), &dir.join(name), CLUSTER);
+    let store = open_store("one").unwrap();
     let manifest = store.keep(&manifest(), std::iter::once(Bytes::from_static(b"state")));
     let manifest = manifest.unwrap();
     let sender = node_1.enable_snapshot_transfers(GroupId(0), store, SnapshotReports::default());
-    let store = open("two").unwrap();
+    let store = open_store("two").unwrap();
     let receiver = node_2.enable_snapshot_transfers(GroupId(0), store, SnapshotReports::default());
     until("they are connected", || !node_1.connected().is_empty()).await;
     // Most of the snapshot arrived on a connection that was lost.
     let _cancel_rx = sender.begin_send(NodeId(2), &manifest);
     sender.record_send_progress(NodeId(2), manifest.id, 1);
     let verification_lock = receiver.partial_snapshot.lock().await;
-    let verified = async {
+    let finish_verification = async {
         let is_offered_again = || receiver.offers.borrow().generation >= 2;
         until("it is offered again", is_offered_again).await;
         drop(verification_lock);
         std::future::pending::<()>().await;
     };
     let shared = sender.shared.upgrade().unwrap();
-    let sent = tokio::select! {
-        sent = bulk::send(&shared, &sender, NodeId(2), manifest.epoch, &manifest) => sent,
-        () = verified => unreachable!("it waits forever"),
+    let send_result = tokio::select! {
+        send_result = bulk::send(&shared, &sender, NodeId(2), manifest.epoch, &manifest) => send_result,
+        () = finish_verification => unreachable!("it waits forever"),
     };
-    assert!(sent.is_ok(), "{sent:?}");
+    assert!(send_result.is_ok(), "{send_result:?}");
     assert_eq!(receiver.status().received, 1);
 }
 
@@ -279,7 +290,7 @@ async fn a_snapshot_in_flight_is_resent_to_a_restarted_replica() {
     let _receiver = transfers_in(&dir.join("two"), &node_2);
     wait_for_connection(&sender, NodeId(2)).await;
     let _cancel_rx = sender.begin_send(NodeId(2), &manifest);
-    let restarted = async {
+    let restart_receiver = async {
         let transferred_bytes = || sender.transferred_bytes(NodeId(2), manifest.id);
         until("some of it has arrived", || transferred_bytes() > 0).await;
         node_2.unregister_group(GroupId(0));
@@ -298,10 +309,10 @@ async fn a_snapshot_in_flight_is_resent_to_a_restarted_replica() {
     };
     let shared = sender.shared.upgrade().unwrap();
     tokio::select! {
-        sent = bulk::send(&shared, &sender, NodeId(2), manifest.epoch, &manifest) => {
-            panic!("the next start has got nothing: {sent:?}")
+        send_result = bulk::send(&shared, &sender, NodeId(2), manifest.epoch, &manifest) => {
+            panic!("the next start has got nothing: {send_result:?}")
         }
-        () = restarted => {}
+        () = restart_receiver => {}
     }
 }
 
@@ -321,14 +332,16 @@ async fn nodes_report_free_space_and_that_of_older_releases_is_unknown() {
     let expected = [(2, Some(false)), (3, Some(true)), (4, None)];
     assert_eq!(
         space_reports,
-        expected.map(|(node, room)| (NodeId(node), room)).into()
+        expected
+            .map(|(node, has_space)| (NodeId(node), has_space))
+            .into()
     );
     // An older release logs a warning for each query, and hundreds of groups may ask.
-    let other = group_transfers_in(GroupId(9), &dir.join("nine"), node_1);
-    let _ = other.query_free_space([NodeId(4)]).await;
-    let repeated = other.query_free_space([NodeId(4)]).now_or_never();
+    let other_requester = group_transfers_in(GroupId(9), &dir.join("nine"), node_1);
+    let _ = other_requester.query_free_space([NodeId(4)]).await;
+    let repeated_reports = other_requester.query_free_space([NodeId(4)]).now_or_never();
     assert_eq!(
-        repeated,
+        repeated_reports,
         Some([(NodeId(4), None)].into()),
         "it is asked again"
     );
@@ -420,8 +433,8 @@ async fn response_that_is_no_longer_awaited_does_not_count_as_a_lost_snapshot() 
         "the response came immediately"
     );
     // Queries are handled in order.
-    let second = query().await;
-    assert!(matches!(second, Err(BulkError::Refused(_))));
+    let second_response = query().await;
+    assert!(matches!(second_response, Err(BulkError::Refused(_))));
     assert_eq!(warnings.load(Relaxed), 0);
 }
 
@@ -434,10 +447,10 @@ async fn a_joining_node_learns_the_session_limit_unless_its_peers_run_older_rele
     let transfers = |endpoint, name| transfers_in(&dir.join(name), endpoint);
     let joining_node = transfers(node_1, "one");
     let limit = Arc::new(SessionLimit::new(Arc::default(), false));
-    let (sender, mut arrived) = mpsc::unbounded_channel();
-    let inbound = limit.gate(MessageRecorder(sender.clone()), Tenancy::Shared);
+    let (delivered_tx, mut delivered_rx) = mpsc::unbounded_channel();
+    let inbound = limit.gate(MessageRecorder(delivered_tx.clone()), Tenancy::Shared);
     inbound.receive(NodeId(2), 1, 1).await;
-    assert!(arrived.try_recv().is_err(), "it would apply entries");
+    assert!(delivered_rx.try_recv().is_err(), "it would apply entries");
     assert_eq!(
         joining_node.query_limit(&limit, LimitQuery::Everyone).await,
         None
@@ -447,12 +460,15 @@ async fn a_joining_node_learns_the_session_limit_unless_its_peers_run_older_rele
     transfers(node_2, "two").register_limit(Arc::new(known_limit));
     let peer_limit = joining_node.query_limit(&limit, LimitQuery::Everyone).await;
     assert_eq!(peer_limit, Some(7));
-    let gated = limit.gate(MessageRecorder(sender), Tenancy::Dedicated);
-    let waiting = tokio::spawn(async move { gated.receive(NodeId(2), 2, 1).await });
+    let gated_inbound = limit.gate(MessageRecorder(delivered_tx), Tenancy::Dedicated);
+    let receive_task = tokio::spawn(async move { gated_inbound.receive(NodeId(2), 2, 1).await });
     limit.adopt(7);
-    waiting.await.unwrap();
+    receive_task.await.unwrap();
     inbound.receive(NodeId(2), 3, 1).await;
-    assert_eq!((arrived.try_recv(), arrived.try_recv()), (Ok(2), Ok(3)));
+    assert_eq!(
+        (delivered_rx.try_recv(), delivered_rx.try_recv()),
+        (Ok(2), Ok(3))
+    );
 }
 
 /// A multi-group node rejects the query until its application has started the group, and all nodes
@@ -474,8 +490,8 @@ async fn a_node_that_rejected_the_limit_query_is_retried_once_it_runs_the_group(
     // The initial member has applied nothing yet.
     let initial_limit = Arc::new(SessionLimit::new(Arc::new(7.into()), false));
     transfers(node_2, "two").register_limit(Arc::clone(&initial_limit));
-    let (sender, _arrived) = mpsc::unbounded_channel();
-    let inbound = limit.gate(MessageRecorder(sender), Tenancy::Shared);
+    let (delivered_tx, _delivered_rx) = mpsc::unbounded_channel();
+    let inbound = limit.gate(MessageRecorder(delivered_tx), Tenancy::Shared);
     inbound.receive(NodeId(2), 1, 1).await;
     let response = joining_node.query_limit_once(&limit, LimitQuery::Everyone, &mut query_state);
     assert_eq!(response.await, Some(limit::RoundResult::Retry));
@@ -508,9 +524,9 @@ async fn an_initial_member_keeps_asking_while_a_majority_may_know_the_limit() {
     transfers(node_3, "three").register_limit(new_limit(true));
     let initial_member = transfers(node_1, "one");
     let limit = new_limit(false);
-    let (sender, _arrived) = mpsc::unbounded_channel();
+    let (delivered_tx, _delivered_rx) = mpsc::unbounded_channel();
     limit
-        .gate(MessageRecorder(sender), Tenancy::Shared)
+        .gate(MessageRecorder(delivered_tx), Tenancy::Shared)
         .receive(NodeId(2), 1, 1)
         .await;
     assert_eq!(

@@ -63,7 +63,7 @@ async fn a_backup_ends_when_the_application_panics_meanwhile() {
     let mut backup = pin!(replica.backup(&file));
     tokio::select! {
         biased;
-        taken = &mut backup => panic!("while the application works: {taken:?}"),
+        backup_result = &mut backup => panic!("while the application works: {backup_result:?}"),
         () = ready(()) => {}
     }
     panic_tx.send(()).unwrap();

@@ -22,8 +22,8 @@ use tempfile::TempDir;
 /// Otherwise its supervisor could not restart it.
 #[test]
 fn the_example_ends_with_a_message_when_its_disk_fails() {
-    let temp = TempDir::new().unwrap();
-    let dir = temp.path().join("cluster");
+    let temp_dir = TempDir::new().unwrap();
+    let dir = temp_dir.path().join("cluster");
     let nodes = Processes::new(example("net-quic", "many_groups"), dir, 3);
     let node_command = nodes.command(&["run", "1"]);
     // With the signal ignored, a write beyond the file size limit returns an error.
@@ -64,14 +64,14 @@ fn the_example_ends_with_a_message_when_its_disk_fails() {
     }
     let _ = failing_node.kill();
     assert_eq!(failing_node.wait().unwrap().code(), Some(1));
-    let message = stderr_reader.join().unwrap();
-    assert!(message.contains("has ended: write of"), "{message}");
+    let stderr_text = stderr_reader.join().unwrap();
+    assert!(stderr_text.contains("has ended: write of"), "{stderr_text}");
 }
 
 #[tokio::test]
 async fn a_group_that_the_example_cannot_start_leaves_the_others_serving() {
-    let temp = TempDir::new().unwrap();
-    let dir = temp.path().join("cluster");
+    let temp_dir = TempDir::new().unwrap();
+    let dir = temp_dir.path().join("cluster");
     let nodes = Processes::new(example("net-quic", "many_groups"), dir.clone(), 3);
     let mut node_1_command = nodes.command(&["run", "1"]);
     let addresses = node_1_command.get_args().nth(1).unwrap().to_str().unwrap();

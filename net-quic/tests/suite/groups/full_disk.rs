@@ -49,8 +49,8 @@ impl<A: LogProtocol> FaultyDiskCluster<A> {
             let host = Host::start(settings).await.unwrap();
             for group in GROUPS {
                 let settings = ReplicaSettings::<A>::new(GroupId(group), INITIAL_MEMBERS);
-                let started = host.start_replica(settings, Limits::default(), Sum::default());
-                replicas.insert((group, node), started.await.unwrap());
+                let start_future = host.start_replica(settings, Limits::default(), Sum::default());
+                replicas.insert((group, node), start_future.await.unwrap());
             }
             hosts.push(host);
         }

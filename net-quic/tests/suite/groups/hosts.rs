@@ -127,8 +127,8 @@ impl Hosts {
             snapshot_bytes: 30,
             ..Limits::default()
         };
-        let started = host.start_replica(settings, limits, Sum::default());
-        self.replicas.insert((id, group), started.await?);
+        let start_future = host.start_replica(settings, limits, Sum::default());
+        self.replicas.insert((id, group), start_future.await?);
         Ok(())
     }
 

@@ -23,8 +23,8 @@ async fn start_replica(host: &Host, group: u32, snapshot_bytes: usize) -> Replic
         snapshot_bytes,
         ..Limits::default()
     };
-    let started = host.start_replica(settings, limits, Sum::default());
-    started.await.unwrap()
+    let start_future = host.start_replica(settings, limits, Sum::default());
+    start_future.await.unwrap()
 }
 
 /// The groups share a log that is truncated only from the front, so a few entries without a

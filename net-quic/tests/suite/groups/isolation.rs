@@ -116,8 +116,8 @@ async fn calls_to_applications_that_hang_leave_room_for_calls_to_other_groups() 
     hosts.start_groups([5]).await;
     let (client, operator) = (hosts.client(Role::Client), hosts.client(Role::Operator));
     for group in [1, 2, 3, 5] {
-        let group = operator.group(GroupId(group));
-        let transfer = group.transfer_leadership(Some(NodeId(1)), WAIT_LIMIT);
+        let group_operator = operator.group(GroupId(group));
+        let transfer = group_operator.transfer_leadership(Some(NodeId(1)), WAIT_LIMIT);
         assert_eq!(transfer.await, Ok(NodeId(1)));
     }
     let mut healthy_session = open_session(&client, 5).await;
@@ -125,10 +125,10 @@ async fn calls_to_applications_that_hang_leave_room_for_calls_to_other_groups() 
         let mut hung_session = open_session(&client, group).await;
         hung_session.patience = SHORT_TIMEOUT / 10;
         assert!(hung_session.call("hang").await.is_err());
-        let group = client.group(GroupId(group));
+        let group_client = client.group(GroupId(group));
         let calls = (0..20).map(|caller| {
             let body = Bytes::from_static(b"1");
-            group.call(ClientId(caller), Sequence(1), body, SHORT_TIMEOUT / 10)
+            group_client.call(ClientId(caller), Sequence(1), body, SHORT_TIMEOUT / 10)
         });
         let responses = futures_util::future::join_all(calls).await;
         let busy_response = Ok(Answer::Refused(Refusal::Busy));

@@ -23,9 +23,9 @@ const FAULT_COMMANDS: [Option<&str>; 4] = [None, Some("hang"), Some("panic"), So
 async fn measure_round(sessions: &mut [Session], initial_sum: u64) -> Vec<Duration> {
     let measure_session = async |session: &mut Session| {
         let mut latencies = Vec::new();
-        for call in 1..=CALLS_PER_ROUND {
+        for call_number in 1..=CALLS_PER_ROUND {
             let started_at = Instant::now();
-            assert_eq!(add(session, 1).await, initial_sum + call);
+            assert_eq!(add(session, 1).await, initial_sum + call_number);
             latencies.push(started_at.elapsed());
         }
         latencies
@@ -72,7 +72,7 @@ async fn healthy_groups_execute_every_call_beside_one_that_hangs_panics_or_lags(
                 .into_iter()
                 .map(|session| call_forever(session, command));
             let latencies = tokio::select! {
-                times = measure_round(&mut sessions, completed_calls) => times,
+                round_latencies = measure_round(&mut sessions, completed_calls) => round_latencies,
                 _ = join_all(callers) => unreachable!("they never return"),
             };
             latencies_by_round.push([

@@ -46,16 +46,16 @@ impl RunningTasks {
     async fn wait_for_single_task<'a, A: LogProtocol>(
         &self,
         after_epoch: Epoch,
-        replica: impl Fn(NodeId) -> &'a ReplicaNode<A>,
+        replica_of: impl Fn(NodeId) -> &'a ReplicaNode<A>,
     ) -> (NodeId, Epoch) {
         let active_task = Mutex::new(None);
         until("exactly one task runs, at the leader", || {
-            let running: Vec<_> = self.0.lock().unwrap().iter().copied().collect();
-            let [(node, epoch)] = running[..] else {
+            let running_tasks: Vec<_> = self.0.lock().unwrap().iter().copied().collect();
+            let [(node, epoch)] = running_tasks[..] else {
                 return false;
             };
             *active_task.lock().unwrap() = Some((node, epoch));
-            let leadership = replica(node).progress().leadership;
+            let leadership = replica_of(node).progress().leadership;
             epoch > after_epoch && (leadership.leader, leadership.epoch) == (Some(node), epoch)
         })
         .await;

@@ -48,8 +48,8 @@ async fn a_host_shows_that_its_disk_is_full() {
     let single_host = SingleHost::new();
     let host = single_host.start_host().await;
     let settings = ReplicaSettings::<Raft>::new(GroupId(7), [NODE]);
-    let started = host.start_replica(settings, Limits::default(), Sum::default());
-    let replica = started.await.unwrap();
+    let start_future = host.start_replica(settings, Limits::default(), Sum::default());
+    let replica = start_future.await.unwrap();
     replica.wait_until_ready().await.unwrap();
     let identity = single_host
         .cluster
@@ -61,7 +61,7 @@ async fn a_host_shows_that_its_disk_is_full() {
     let operator = Client::connect(addresses, &identity, limits, None).unwrap();
     let wait_for_disk_full_flag = async |is_full: bool| {
         let field = format!("\"disk_full\":{is_full}");
-        let reported = async {
+        let poll_until_reported = async {
             while !operator
                 .inspect(NODE, WAIT_LIMIT)
                 .await
@@ -69,8 +69,8 @@ async fn a_host_shows_that_its_disk_is_full() {
                 .contains(&field)
             {}
         };
-        let reported = timeout(WAIT_LIMIT, reported).await;
-        assert!(reported.is_ok(), "it never shows {field}");
+        let wait_result = timeout(WAIT_LIMIT, poll_until_reported).await;
+        assert!(wait_result.is_ok(), "it never shows {field}");
     };
     wait_for_disk_full_flag(false).await;
     single_host.files.set_full(true);
@@ -138,8 +138,8 @@ async fn a_host_continues_without_its_handle_until_its_last_replica_has_ended() 
     let mut replicas = Vec::new();
     for group in [7, 8] {
         let settings = ReplicaSettings::<Raft>::new(GroupId(group), [NODE]);
-        let started = host.start_replica(settings, Limits::default(), Sum::default());
-        replicas.push(started.await.unwrap());
+        let start_future = host.start_replica(settings, Limits::default(), Sum::default());
+        replicas.push(start_future.await.unwrap());
     }
     drop(host);
     for replica in replicas {

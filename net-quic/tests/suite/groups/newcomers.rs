@@ -23,8 +23,8 @@ async fn start_replica(
     host: &Host,
     settings: ReplicaSettings<Raft>,
 ) -> ReplicaNode<Raft> {
-    let started = host.start_replica(settings, cluster.log_limits(), Sum::default());
-    started.await.unwrap()
+    let start_future = host.start_replica(settings, cluster.log_limits(), Sum::default());
+    start_future.await.unwrap()
 }
 
 /// The other hosts accept the new disk's connection, and messages of group 0 name no replica.
@@ -168,8 +168,10 @@ fn a_host_in_memory_does_not_vote_again_after_a_restart() {
         until("it is connected again", || is_connected(&hosts[&node_1].1)).await;
         assert_eq!(add(&mut session, 1).await, 2);
         // The next leader needs another node's vote.
-        let group = client.group(GROUP);
-        let transfer = group.transfer_leadership(Some(node_2), WAIT_LIMIT).await;
+        let group_client = client.group(GROUP);
+        let transfer = group_client
+            .transfer_leadership(Some(node_2), WAIT_LIMIT)
+            .await;
         assert_eq!(transfer, Ok(node_2));
         let (replica, host) = hosts.remove(&node_2).unwrap();
         drop(replica);
@@ -184,9 +186,9 @@ fn a_host_in_memory_does_not_vote_again_after_a_restart() {
 async fn a_disk_replaced_before_bootstrap_counts_as_the_initial_members() {
     let mut hosts = Hosts::start().await;
     for id in [1, 2] {
-        let file = hosts.data_dir(id).join("groups/met/founding");
+        let disks_file = hosts.data_dir(id).join("groups/met/founding");
         until("it has met node 3", || {
-            fs::read_to_string(&file).is_ok_and(|contents| contents.contains("disk 3"))
+            fs::read_to_string(&disks_file).is_ok_and(|contents| contents.contains("disk 3"))
         })
         .await;
     }

@@ -36,12 +36,12 @@ fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
                 .iter()
                 .all(|hosted| hosted.group != GROUP)
         );
-        let restart = hosts
+        let restart_result = hosts
             .try_start_replica(3, ReplicaSettings::new(GROUP, INITIAL_MEMBERS))
             .await;
         assert!(
-            matches!(restart, Err(StartError::Removed { .. })),
-            "{restart:?}"
+            matches!(restart_result, Err(StartError::Removed { .. })),
+            "{restart_result:?}"
         );
         let join_settings = || ReplicaSettings::joining(GROUP, INITIAL_MEMBERS);
         hosts.try_start_replica(3, join_settings()).await.unwrap();
@@ -70,9 +70,9 @@ fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
         let replica = &hosts.replicas[&(3, 7)];
         assert_ne!(replica.disk(), hosts.hosts[&3].disk());
         let new_member = member(NodeId(3), replica.disk(), hosts.addresses[&NodeId(3)]);
-        let group = operator.group(GROUP);
-        retry_change(|remaining| group.readmit(new_member.clone(), remaining)).await;
-        retry_change(|remaining| group.promote(NodeId(3), remaining)).await;
+        let group_operator = operator.group(GROUP);
+        retry_change(|remaining| group_operator.readmit(new_member.clone(), remaining)).await;
+        retry_change(|remaining| group_operator.promote(NodeId(3), remaining)).await;
         hosts
             .replicas
             .remove(&(2, 7))
@@ -119,17 +119,17 @@ async fn a_removed_group_stays_removed_after_a_restart() {
         "another group may have the number"
     );
     // No member is left that could add a replica.
-    let as_initial_member = ReplicaSettings::new(GROUP, INITIAL_MEMBERS);
+    let initial_member_settings = ReplicaSettings::new(GROUP, INITIAL_MEMBERS);
     let error = hosts
-        .try_start_replica(1, as_initial_member)
+        .try_start_replica(1, initial_member_settings)
         .await
         .unwrap_err();
     let reason = error.to_string();
     assert!(reason.contains("a new group ID"), "{reason}");
     hosts.stop(1).await;
     hosts.start_host(1).await;
-    let remaining: Vec<_> = hosts.hosts[&1].groups().iter().map(|g| g.group).collect();
-    assert_eq!(remaining, [GroupId(8)]);
+    let remaining_groups: Vec<_> = hosts.hosts[&1].groups().iter().map(|g| g.group).collect();
+    assert_eq!(remaining_groups, [GroupId(8)]);
     let mut removed_session = client.group(GROUP).session(SHORT_TIMEOUT / 10).await;
     assert!(removed_session.as_mut().is_err(), "no node has it");
     let group_0_removal = hosts.hosts[&1].remove(GroupId(0)).await;

@@ -23,8 +23,8 @@ use std::{
 fn resident_kib() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let number = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
-    number.expect("the kernel names it")
+    let kib = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
+    kib.expect("the kernel names it")
 }
 
 /// The CPU time of this process so far.
@@ -55,8 +55,9 @@ async fn groups_that_start_together_all_serve() {
         .map_or(30, |group_count| group_count.parse().unwrap());
     let hosts = Hosts::start().await;
     let (resident_kib_before, started_at) = (resident_kib(), Instant::now());
-    let [node_1, node_2, node_3] = [1, 2, 3].map(|id| start_all(&hosts.hosts[&id], group_count));
-    let replicas = tokio::try_join!(node_1, node_2, node_3).unwrap();
+    let [host_1_start, host_2_start, host_3_start] =
+        [1, 2, 3].map(|id| start_all(&hosts.hosts[&id], group_count));
+    let replicas = tokio::try_join!(host_1_start, host_2_start, host_3_start).unwrap();
     let startup_time = started_at.elapsed();
     // Wait concurrently. Each wait queries its group, so sequential waits would wake them one by
     // one.
@@ -117,8 +118,8 @@ fn idle_groups_quiesce_and_wake_on_request() {
         }
         let messages_sent = || {
             let hosts = hosts.hosts.values();
-            let messages = hosts.map(|host| host.stats().count(Counter::SentControl));
-            messages.sum::<u64>()
+            let message_counts = hosts.map(|host| host.stats().count(Counter::SentControl));
+            message_counts.sum::<u64>()
         };
         // An active group sends four messages per heartbeat interval, twenty times per second.
         until_quiet(u64::from(IDLE_GROUPS) * 10 - 1, messages_sent).await;

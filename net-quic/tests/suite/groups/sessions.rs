@@ -27,8 +27,8 @@ async fn start_group(hosts: &mut Hosts, sessions_max: usize) {
             ..Limits::default()
         };
         let settings = ReplicaSettings::<Raft>::new(GroupId(1), INITIAL_MEMBERS);
-        let started = hosts.hosts[&id].start_replica(settings, limits, Sum::default());
-        hosts.replicas.insert((id, 1), started.await.unwrap());
+        let start_future = hosts.hosts[&id].start_replica(settings, limits, Sum::default());
+        hosts.replicas.insert((id, 1), start_future.await.unwrap());
     }
 }
 

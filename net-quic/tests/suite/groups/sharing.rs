@@ -15,8 +15,8 @@ const CALLS_PER_CLIENT: u64 = 40;
 async fn measure_syncs_per_call(hosts: &Hosts, first_group: u32, group_count: u32) -> f64 {
     let client = hosts.client(Role::Client);
     let mut sessions = Vec::new();
-    for number in 0..GROUPS {
-        sessions.push(open_session(&client, first_group + number % group_count).await);
+    for client_number in 0..GROUPS {
+        sessions.push(open_session(&client, first_group + client_number % group_count).await);
     }
     let total_syncs = || {
         hosts
@@ -37,10 +37,12 @@ async fn measure_syncs_per_call(hosts: &Hosts, first_group: u32, group_count: u3
     while let Some(result) = call_tasks.join_next().await {
         result.unwrap();
     }
-    let calls = (u64::from(GROUPS) * CALLS_PER_CLIENT) as f64;
-    let syncs_per_call = (total_syncs() - syncs_before) as f64 / calls;
-    let rate = calls / started_at.elapsed().as_secs_f64();
-    println!("{group_count} groups: {syncs_per_call:.3} syncs a call, {rate:.0} calls a second");
+    let call_count = (u64::from(GROUPS) * CALLS_PER_CLIENT) as f64;
+    let syncs_per_call = (total_syncs() - syncs_before) as f64 / call_count;
+    let calls_per_second = call_count / started_at.elapsed().as_secs_f64();
+    println!(
+        "{group_count} groups: {syncs_per_call:.3} syncs a call, {calls_per_second:.0} calls a second"
+    );
     syncs_per_call
 }
 

@@ -37,8 +37,8 @@ async fn a_quiescent_leader_whose_application_stops_is_replaced() {
             release_rx: Some(release_rx),
             ..Sum::default()
         };
-        let started = node::start_replica(settings, Limits::default(), machine).await;
-        nodes.insert(id, started.unwrap());
+        let start_result = node::start_replica(settings, Limits::default(), machine).await;
+        nodes.insert(id, start_result.unwrap());
     }
     let identity = ca.issue(Role::Client).unwrap();
     let limits = net_quic::Limits::default();

@@ -63,8 +63,8 @@ impl SingleHost {
 
 async fn bootstrap(host: &Host, group: GroupId) -> Result<ReplicaNode<Raft>, StartError> {
     let settings = ReplicaSettings::new(group, [NODE]);
-    let started = host.start_replica(settings, Limits::default(), Sum::default());
-    started.await
+    let start_future = host.start_replica(settings, Limits::default(), Sum::default());
+    start_future.await
 }
 
 /// Otherwise its `founding` file would be replaced, and its snapshots deleted, while the new
@@ -82,7 +82,7 @@ async fn a_group_whose_removal_was_abandoned_does_not_start_before_it_finishes()
         single_host.files.is_sync_blocked()
     });
     tokio::select! {
-        ended = host.remove(GROUP) => panic!("{ended:?}"),
+        removal_result = host.remove(GROUP) => panic!("{removal_result:?}"),
         () = disk_blocked => {}
     }
     let early_start = bootstrap(&host, GROUP).await;
@@ -172,10 +172,10 @@ async fn shutdown_aborts_starts_in_progress_and_rejects_later_ones() {
     drop(host);
     single_host.files.unblock_sync();
     shutdown.await;
-    let started = start_task.await.unwrap();
+    let start_result = start_task.await.unwrap();
     assert!(
-        matches!(started, Err(StartError::ShuttingDown { .. })),
-        "{started:?}"
+        matches!(start_result, Err(StartError::ShuttingDown { .. })),
+        "{start_result:?}"
     );
     // The log is no longer locked.
     single_host.start_host().await.shutdown().await;

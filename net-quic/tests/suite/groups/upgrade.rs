@@ -21,8 +21,8 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
     let mut nodes = Vec::new();
     for id in 1..=3 {
         let settings = single_group_settings(&hosts, id);
-        let started = node::start_replica(settings, Limits::default(), Sum::default());
-        nodes.push(started.await.unwrap());
+        let start_future = node::start_replica(settings, Limits::default(), Sum::default());
+        nodes.push(start_future.await.unwrap());
     }
     let identity = hosts.dir.authority().issue(Role::Client).unwrap();
     let limits = net_quic::Limits {
@@ -55,12 +55,12 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
     .await;
     // A single-group node would silently leave the other groups without a replica.
     hosts.stop(1).await;
-    let started = node::start_replica(
+    let start_future = node::start_replica(
         single_group_settings(&hosts, 1),
         Limits::default(),
         Sum::default(),
     );
-    let reason = started.await.unwrap_err().to_string();
+    let reason = start_future.await.unwrap_err().to_string();
     assert!(
         reason.contains("1 more groups, the first of which is 1"),
         "{reason}"
@@ -74,12 +74,12 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
     // A copy without subdirectories.
     fs::remove_dir_all(hosts.data_dir(1).join("groups")).unwrap();
     assert_recovery_is_rejected();
-    let started = node::start_replica(
+    let start_future = node::start_replica(
         single_group_settings(&hosts, 1),
         Limits::default(),
         Sum::default(),
     );
-    let reason = started.await.unwrap_err().to_string();
+    let reason = start_future.await.unwrap_err().to_string();
     assert!(reason.contains("groups/1/founding is missing"), "{reason}");
 }
 

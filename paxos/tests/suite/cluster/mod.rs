@@ -29,13 +29,13 @@ impl DerefMut for Cluster {
     }
 }
 
-pub fn cluster(count: u16) -> Cluster {
-    cluster_with(count, Options::default())
+pub fn cluster(node_count: u16) -> Cluster {
+    cluster_with(node_count, Options::default())
 }
 
-pub fn cluster_with(count: u16, options: Options) -> Cluster {
+pub fn cluster_with(node_count: u16, options: Options) -> Cluster {
     let mut inner = manual_cluster::Cluster::default();
-    inner.bootstrap(count, &options);
+    inner.bootstrap(node_count, &options);
     Cluster {
         inner,
         last_token: 0,
@@ -147,26 +147,38 @@ impl Cluster {
 
     fn message_position(&self, from: u16, to: u16, kind: &str) -> Option<usize> {
         let mut messages = self.network.iter();
-        messages.position(|(f, t, message)| (*f, *t, message.kind()) == (from, to, kind))
+        messages.position(|(sender, receiver, message)| {
+            (*sender, *receiver, message.kind()) == (from, to, kind)
+        })
     }
 
     /// Fires the first pending timer of this kind. Returns false if there is none.
     pub fn fire_timer(&mut self, node_id: u16, kind: fn(u64) -> Timer) -> bool {
-        let pending = (1..100)
+        let pending_timer = (1..100)
             .map(kind)
             .find(|timer| self[node_id].timers.contains_key(timer));
-        pending.map(|timer| self.expire(node_id, timer)).is_some()
+        pending_timer
+            .map(|timer| self.expire(node_id, timer))
+            .is_some()
     }
 
     /// The event with which node `node_id` responded to `token`.
     pub fn event_for(&self, node_id: u16, token: Token) -> Option<&Event> {
         let events = self.events.iter().filter(|(node, _)| *node == node_id);
         events.map(|(_, event)| event).find(|event| match event {
-            Event::Chosen { token: t, .. } => *t == Some(token),
-            Event::Newest { token: t, .. }
-            | Event::Superseded { token: t, .. }
-            | Event::Undecided { token: t }
-            | Event::Rejected { token: t, .. } => *t == token,
+            Event::Chosen {
+                token: event_token, ..
+            } => *event_token == Some(token),
+            Event::Newest {
+                token: event_token, ..
+            }
+            | Event::Superseded {
+                token: event_token, ..
+            }
+            | Event::Undecided { token: event_token }
+            | Event::Rejected {
+                token: event_token, ..
+            } => *event_token == token,
         })
     }
 

@@ -28,16 +28,16 @@ fn lease_that_overflows_the_clock_never_expires() {
     let mut store = Store::default();
     execute(&mut store, 1, &tick(1, 0));
     execute(&mut store, 2, &tick(1, 5));
-    let granted = execute(&mut store, 3, &Operation::Grant { ttl: u64::MAX });
-    assert_eq!(granted, Outcome::Lease { lease: 3 });
+    let grant_outcome = execute(&mut store, 3, &Operation::Grant { ttl: u64::MAX });
+    assert_eq!(grant_outcome, Outcome::Lease { lease: 3 });
     let put = Operation::Put {
         key: "a".into(),
         value: "1".into(),
         lease: Some(3),
     };
     execute(&mut store, 4, &put);
-    let renewed = execute(&mut store, 5, &Operation::KeepAlive { lease: 3 });
-    assert_eq!(renewed, Outcome::Lease { lease: 3 });
+    let renewal_outcome = execute(&mut store, 5, &Operation::KeepAlive { lease: 3 });
+    assert_eq!(renewal_outcome, Outcome::Lease { lease: 3 });
     execute(&mut store, 6, &tick(1, u64::MAX));
     let mut store = restored(&store);
     let get = Operation::Get { key: "a".into() };
@@ -57,8 +57,11 @@ fn lease_lasts_its_full_duration_after_grant_or_renewal() {
     execute(&mut store, 3, &Operation::Grant { ttl: 1_000 });
     execute(&mut store, 4, &tick(1, 1_100));
     // At 1198.
-    let keep = Operation::KeepAlive { lease: 3 };
-    assert_eq!(execute(&mut store, 5, &keep), Outcome::Lease { lease: 3 });
+    let keep_alive = Operation::KeepAlive { lease: 3 };
+    assert_eq!(
+        execute(&mut store, 5, &keep_alive),
+        Outcome::Lease { lease: 3 }
+    );
     let mut store = restored(&store);
     // A former leader wrote this tick before the command.
     execute(&mut store, 6, &tick(2, 0));
@@ -66,11 +69,14 @@ fn lease_lasts_its_full_duration_after_grant_or_renewal() {
     execute(&mut store, 8, &tick(1, 1_150));
     execute(&mut store, 9, &tick(2, 90));
     execute(&mut store, 10, &tick(2, 1_090));
-    let keep = Operation::KeepAlive { lease: 7 };
-    assert_eq!(execute(&mut store, 11, &keep), Outcome::Lease { lease: 7 });
+    let keep_alive = Operation::KeepAlive { lease: 7 };
+    assert_eq!(
+        execute(&mut store, 11, &keep_alive),
+        Outcome::Lease { lease: 7 }
+    );
     execute(&mut store, 12, &tick(2, 2_000));
     execute(&mut store, 13, &tick(2, 3_001));
-    assert_eq!(execute(&mut store, 14, &keep), Outcome::Missing {});
+    assert_eq!(execute(&mut store, 14, &keep_alive), Outcome::Missing {});
 }
 
 /// Every replica must reach the same state, even from a log written by an earlier version.
@@ -79,13 +85,16 @@ fn lease_in_an_old_log_keeps_its_expiry() {
     let mut store = Store::default();
     execute(&mut store, 1, &tick(1, 100));
     execute(&mut store, 2, &Operation::EarlierGrant { ttl: 1_000 });
-    let keep = Operation::EarlierKeepAlive { lease: 2 };
+    let keep_alive = Operation::EarlierKeepAlive { lease: 2 };
     execute(&mut store, 3, &tick(1, 1_099));
-    assert_eq!(execute(&mut store, 4, &keep), Outcome::Lease { lease: 2 });
+    assert_eq!(
+        execute(&mut store, 4, &keep_alive),
+        Outcome::Lease { lease: 2 }
+    );
     execute(&mut store, 5, &tick(1, 2_098));
     assert!(store.leases.contains_key(&2));
     execute(&mut store, 6, &tick(1, 2_099));
-    assert_eq!(execute(&mut store, 7, &keep), Outcome::Missing {});
+    assert_eq!(execute(&mut store, 7, &keep_alive), Outcome::Missing {});
 }
 
 #[test]
@@ -100,16 +109,16 @@ fn overwritten_values_do_not_fill_the_memory() {
         execute(&mut store, index, &put);
     }
     let mut store = restored(&store);
-    let bytes: usize = store.snapshot().map(|piece| piece.len()).sum();
-    assert!(bytes < 32 << 20, "{bytes}");
+    let snapshot_bytes: usize = store.snapshot().map(|piece| piece.len()).sum();
+    assert!(snapshot_bytes < 32 << 20, "{snapshot_bytes}");
     let watch = |after| Operation::Watch {
         prefix: "a".into(),
         after,
     };
-    let forgotten = execute(&mut store, 101, &watch(50));
-    assert_eq!(forgotten, Outcome::Forgotten { revision: 100 });
-    let newest = execute(&mut store, 102, &watch(99));
-    assert!(matches!(newest, Outcome::Changes { changes, .. } if changes.len() == 1));
+    let old_watch_outcome = execute(&mut store, 101, &watch(50));
+    assert_eq!(old_watch_outcome, Outcome::Forgotten { revision: 100 });
+    let recent_watch_outcome = execute(&mut store, 102, &watch(99));
+    assert!(matches!(recent_watch_outcome, Outcome::Changes { changes, .. } if changes.len() == 1));
 }
 
 fn put(store: &mut Store, index: u64, key: &'static str, lease: u64) {
@@ -175,25 +184,28 @@ fn state_larger_than_one_response_is_listed_in_pages() {
         };
         execute(&mut store, index, &put);
     }
-    let (mut listed, mut after) = (Vec::new(), None);
+    let (mut listed_keys, mut after_key) = (Vec::new(), None);
     loop {
         let prefix = "a".into();
-        let page = encode(&Operation::Page { prefix, after });
+        let page = encode(&Operation::Page {
+            prefix,
+            after: after_key,
+        });
         assert!(store.is_read(&page));
         let response = store.read(Index(50), &page);
         assert!(response.len() < 8 << 20, "{}", response.len());
         let Ok(Outcome::Page { entries, is_last }) = Outcome::decode(response) else {
             panic!("expected a page");
         };
-        listed.extend(entries.into_iter().map(|(key, _)| key));
+        listed_keys.extend(entries.into_iter().map(|(key, _)| key));
         if is_last {
             break;
         }
-        after = listed.last().cloned();
+        after_key = listed_keys.last().cloned();
     }
-    let all = store.entries.keys().filter(|key| key.starts_with(b"a"));
-    assert!(listed.iter().eq(all));
-    assert_eq!(listed.len(), 41);
+    let all_keys = store.entries.keys().filter(|key| key.starts_with(b"a"));
+    assert!(listed_keys.iter().eq(all_keys));
+    assert_eq!(listed_keys.len(), 41);
 }
 
 #[test]
@@ -212,16 +224,16 @@ fn a_transaction_changes_all_its_keys_at_one_revision_or_none() {
         changes: changes.to_vec(),
         lease,
     };
-    let before = store.snapshot().collect::<Vec<_>>();
-    let differs = execute(&mut store, 5, &transact([("a", 3), ("b", 3)], None));
+    let snapshot_before = store.snapshot().collect::<Vec<_>>();
+    let mismatch_outcome = execute(&mut store, 5, &transact([("a", 3), ("b", 3)], None));
     let key = Bytes::from("b");
-    assert_eq!(differs, Outcome::Differs { key, revision: 4 });
+    assert_eq!(mismatch_outcome, Outcome::Differs { key, revision: 4 });
     let outcome = execute(&mut store, 6, &transact([("a", 3), ("b", 4)], Some(1)));
     assert_eq!(outcome, Outcome::Missing {});
-    assert_eq!(store.snapshot().collect::<Vec<_>>(), before);
+    assert_eq!(store.snapshot().collect::<Vec<_>>(), snapshot_before);
 
-    let done = execute(&mut store, 7, &transact([("a", 3), ("c", 0)], Some(2)));
-    assert_eq!(done, Outcome::Done { revision: 7 });
+    let success_outcome = execute(&mut store, 7, &transact([("a", 3), ("c", 0)], Some(2)));
+    assert_eq!(success_outcome, Outcome::Done { revision: 7 });
     let watch = Operation::Watch {
         prefix: Bytes::new(),
         after: 4,
@@ -297,8 +309,8 @@ proptest! {
         noise in proptest::collection::vec(any::<u8>(), 0..40),
     ) {
         let mut store = Store::default();
-        for (at, operation) in (1..).zip(&operations) {
-            execute(&mut store, at, operation);
+        for (index, operation) in (1..).zip(&operations) {
+            execute(&mut store, index, operation);
         }
         store.apply(Index(100), &noise);
         let pieces = |store: &Store| store.snapshot().collect::<Vec<_>>();
@@ -323,7 +335,7 @@ fn key_does_not_pin_the_command_that_first_wrote_it() {
     }
     // The lease's expiry records the deleted keys in the history.
     store.history.clear();
-    store.end(20, &[1]);
+    store.expire_leases(20, &[1]);
     assert_eq!(store.history.len(), 3);
     for (index, value) in [(21, Some(command.slice(8..))), (22, None)] {
         let transact = Operation::Transact {

@@ -17,8 +17,8 @@ impl TemporaryCopy {
     pub const RESTORED: &str = "restored";
 
     /// A copy that is still to be written.
-    pub fn of(database: &Path, extension: &str) -> Self {
-        let copy = Self(database.with_extension(extension));
+    pub fn of(database_path: &Path, extension: &str) -> Self {
+        let copy = Self(database_path.with_extension(extension));
         copy.remove();
         copy
     }
@@ -49,26 +49,27 @@ pub enum Backup {
 
 impl Backup {
     /// The file is already unlinked, so a crash leaves nothing behind.
-    pub fn copy(frozen: &Connection, database: &Path) -> Result<File, String> {
+    pub fn copy(read_transaction: &Connection, database_path: &Path) -> Result<File, String> {
         // Snapshots for a follower and for a backup may overlap, and would share the file name.
-        static COPYING: Mutex<()> = Mutex::new(());
-        let _copying = COPYING.lock().unwrap_or_else(PoisonError::into_inner);
-        let copy = TemporaryCopy::of(database, TemporaryCopy::BACKUP);
-        let copied = frozen.backup("main", &copy.0, None::<fn(_)>);
-        copied.map_err(|error| error.to_string())?;
+        static COPY_LOCK: Mutex<()> = Mutex::new(());
+        let _copy_guard = COPY_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let copy = TemporaryCopy::of(database_path, TemporaryCopy::BACKUP);
+        let copy_result = read_transaction.backup("main", &copy.0, None::<fn(_)>);
+        copy_result.map_err(|error| error.to_string())?;
         File::open(&copy.0).map_err(|error| error.to_string())
     }
 }
 
 /// Size of a chunk in bytes.
-const PIECE: u64 = 256 << 10;
+const CHUNK_BYTES: u64 = 256 << 10;
 
 impl Iterator for Backup {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        if let Self::Frozen(frozen, database) = self {
-            *self = Self::copy(frozen, database).map_or_else(Self::Failed, Self::Copied);
+        if let Self::Frozen(read_transaction, database_path) = self {
+            *self =
+                Self::copy(read_transaction, database_path).map_or_else(Self::Failed, Self::Copied);
         }
         // A panic here fails only this snapshot, not the node. Another is taken later.
         let file = match self {
@@ -76,10 +77,10 @@ impl Iterator for Backup {
             Self::Failed(error) => panic!("the database cannot be copied: {error}"),
             Self::Frozen(..) => return None,
         };
-        let mut piece = Vec::new();
-        match file.take(PIECE).read_to_end(&mut piece) {
+        let mut chunk = Vec::new();
+        match file.take(CHUNK_BYTES).read_to_end(&mut chunk) {
             Ok(0) => None,
-            Ok(_) => Some(piece.into()),
+            Ok(_) => Some(chunk.into()),
             Err(error) => panic!("the copy of the database cannot be read: {error}"),
         }
     }

@@ -35,7 +35,7 @@ use std::{
 };
 
 /// How many log entries a response is kept for, for clients that retry after a crash.
-const RESPONSES: u64 = 1_000;
+const RETAINED_RESPONSES: u64 = 1_000;
 /// Steps of SQLite's virtual machine that a command may take. Must be equal on all replicas.
 const COMMAND_STEPS: u64 = 100_000_000;
 /// Limits for the bytes of a value or a row, each with a divisor for the steps. A text that
@@ -80,19 +80,19 @@ pub struct Database {
 
 /// Keeps a second process out, which would delete this one's temporary copies. The lock has its own
 /// file because SQLite loses its locks on a file when other code closes that file.
-fn lock(database: &Path) -> rusqlite::Result<File> {
-    let failed =
+fn lock(database_path: &Path) -> rusqlite::Result<File> {
+    let lock_error =
         |reason: String| Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_BUSY), Some(reason));
-    let path = database.with_extension("lock");
+    let path = database_path.with_extension("lock");
     let file =
-        File::create(&path).map_err(|error| failed(format!("{}: {error}", path.display())))?;
+        File::create(&path).map_err(|error| lock_error(format!("{}: {error}", path.display())))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => {
-            let name = database.display();
-            Err(failed(format!("{name} is open in another process")))
+            let name = database_path.display();
+            Err(lock_error(format!("{name} is open in another process")))
         }
-        Err(TryLockError::Error(error)) => Err(failed(format!("{}: {error}", path.display()))),
+        Err(TryLockError::Error(error)) => Err(lock_error(format!("{}: {error}", path.display()))),
     }
 }
 
@@ -109,7 +109,7 @@ impl Database {
         connection.execute_batch(&format!(
             "CREATE TABLE IF NOT EXISTS {APPLIED} (entry INTEGER PRIMARY KEY, answer BLOB NOT NULL)"
         ))?;
-        let owner = stored(connection, Index::ZERO)?.unwrap_or_default();
+        let owner = stored_response(connection, Index::ZERO)?.unwrap_or_default();
         Ok(Self {
             file: file.to_owned(),
             reader: Guard::reader(file)?,
@@ -160,7 +160,7 @@ impl Database {
             Err(reason) => reason,
         };
         self.begin(&self.writer.connection)?;
-        let response = record(&self.writer.connection, index, Err(reason))?;
+        let response = record_response(&self.writer.connection, index, Err(reason))?;
         self.commit_batch()?;
         Ok(response)
     }
@@ -183,7 +183,7 @@ impl Database {
         let tables = Arc::clone(&self.unbatched_tables);
         if let Ok(rows) = self.writer.run(script, Mode::Batched, budget, tables) {
             connection.execute_batch("RELEASE command")?;
-            return record(connection, index, Ok(rows)).map(Some);
+            return record_response(connection, index, Ok(rows)).map(Some);
         }
         if connection.is_autocommit() {
             // `OR ROLLBACK`, `RAISE(ROLLBACK)` or an interrupt rolled back the whole batch. The
@@ -199,15 +199,15 @@ impl Database {
 
     /// Runs a command on a new connection and commits it. A dropped connection rolls back.
     fn run_isolated(&self, index: Index, script: &Script<'_>) -> Result<Vec<u8>, Failure> {
-        for (length, divisor) in TIERS {
-            let steps = self.command_steps / divisor;
+        for (length, steps_divisor) in TIERS {
+            let steps = self.command_steps / steps_divisor;
             let budget = Budget::Steps { steps, length };
             let guard = Guard::writer(&self.file).map_err(Failure::Local)?;
             self.begin(&guard.connection).map_err(Failure::Local)?;
             match guard.run(script, Mode::Isolated, budget, Arc::default()) {
                 Ok(rows) => {
-                    let response =
-                        record(&guard.connection, index, Ok(rows)).map_err(Failure::Local)?;
+                    let response = record_response(&guard.connection, index, Ok(rows))
+                        .map_err(Failure::Local)?;
                     // Rejected if a deferred foreign key is violated.
                     self.commit(&guard.connection)?;
                     return Ok(response);
@@ -230,8 +230,9 @@ impl Database {
     /// the command with all its writes in memory, and rolls it back.
     fn is_out_of_rowids(&self, script: &Script<'_>, budget: Budget) -> rusqlite::Result<bool> {
         let trial = Guard::writer(&self.file)?;
-        let in_memory = "PRAGMA temp_store = memory; PRAGMA cache_spill = off; BEGIN IMMEDIATE";
-        trial.connection.execute_batch(in_memory)?;
+        let in_memory_setup =
+            "PRAGMA temp_store = memory; PRAGMA cache_spill = off; BEGIN IMMEDIATE";
+        trial.connection.execute_batch(in_memory_setup)?;
         reset_command_state(&trial.connection)?;
         let outcome = trial.run(script, Mode::Isolated, budget, Arc::default());
         Ok(outcome.is_err_and(|failure| is_full(&failure)))
@@ -274,10 +275,11 @@ impl Database {
 
     /// Opens a read transaction, which sees the database as it is now, whatever is written later.
     fn freeze(&self) -> rusqlite::Result<Connection> {
-        let frozen = Connection::open_with_flags(&self.file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-        frozen.execute_batch("BEGIN")?;
-        frozen.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
-        Ok(frozen)
+        let read_transaction =
+            Connection::open_with_flags(&self.file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        read_transaction.execute_batch("BEGIN")?;
+        read_transaction.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
+        Ok(read_transaction)
     }
 
     fn query(&self, text: &[u8]) -> Result<String, Failure> {
@@ -325,7 +327,7 @@ pub fn try_text(file: &Path, text: &[u8], growth_max: u64) -> rusqlite::Result<(
     let Ok(script) = Script::parse(text) else {
         return Ok(());
     };
-    for (length, divisor) in TIERS {
+    for (length, steps_divisor) in TIERS {
         let (guard, mode, budget) = if script.is_read_only() {
             let started = Instant::now();
             (
@@ -342,7 +344,7 @@ pub fn try_text(file: &Path, text: &[u8], growth_max: u64) -> rusqlite::Result<(
             connection.pragma_update(None, "max_page_count", pages_max)?;
             connection.execute_batch("BEGIN IMMEDIATE")?;
             reset_command_state(connection)?;
-            let steps = COMMAND_STEPS / divisor;
+            let steps = COMMAND_STEPS / steps_divisor;
             (guard, Mode::Isolated, Budget::Steps { steps, length })
         };
         guard
@@ -372,7 +374,7 @@ fn store_owner(connection: &Connection, owner: &str) -> rusqlite::Result<()> {
 }
 
 /// Stores and returns the response to a command, in the transaction that holds its effect.
-fn record(
+fn record_response(
     connection: &Connection,
     index: Index,
     outcome: Result<String, String>,
@@ -381,12 +383,15 @@ fn record(
     let entry = index.0.cast_signed();
     let insert = format!("INSERT INTO {APPLIED} VALUES (?1, ?2)");
     connection.execute(&insert, (entry, &response))?;
-    let forget = format!("DELETE FROM {APPLIED} WHERE entry BETWEEN 1 AND ?1");
-    connection.execute(&forget, [entry.saturating_sub_unsigned(RESPONSES)])?;
+    let delete_old = format!("DELETE FROM {APPLIED} WHERE entry BETWEEN 1 AND ?1");
+    connection.execute(
+        &delete_old,
+        [entry.saturating_sub_unsigned(RETAINED_RESPONSES)],
+    )?;
     Ok(response)
 }
 
-fn stored(connection: &Connection, index: Index) -> rusqlite::Result<Option<Vec<u8>>> {
+fn stored_response(connection: &Connection, index: Index) -> rusqlite::Result<Option<Vec<u8>>> {
     let sql = format!("SELECT answer FROM {APPLIED} WHERE entry = ?1");
     let row = connection.query_row(&sql, [index.0.cast_signed()], |row| row.get(0));
     row.optional()
@@ -399,8 +404,8 @@ fn last_applied(connection: &Connection) -> rusqlite::Result<Index> {
 }
 
 fn is_full(failure: &Failure) -> bool {
-    let full = Some(ErrorCode::DiskFull);
-    matches!(failure, Failure::Local(error) if error.sqlite_error_code() == full)
+    let disk_full = Some(ErrorCode::DiskFull);
+    matches!(failure, Failure::Local(error) if error.sqlite_error_code() == disk_full)
 }
 
 /// Stops this node after a fault such as a full or broken disk. The other nodes continue.
@@ -429,9 +434,9 @@ impl StateMachine for Database {
     }
 
     fn checksum(&self) -> Option<Checksum> {
-        let frozen = self.freeze().map_err(ChecksumError::new);
+        let read_transaction = self.freeze().map_err(ChecksumError::new);
         Some(Checksum::deferred(|digest| {
-            checksum::write(&frozen?, digest)
+            checksum::write(&read_transaction?, digest)
         }))
     }
 
@@ -446,7 +451,7 @@ impl StateMachine for Database {
     }
 
     fn applied_result(&self, index: Index) -> Option<Bytes> {
-        let response = stored(&self.writer.connection, index).ok()?;
+        let response = stored_response(&self.writer.connection, index).ok()?;
         response.filter(|_| index != Index::ZERO).map(Bytes::from)
     }
 
@@ -475,27 +480,27 @@ impl StateMachine for Database {
 
     fn snapshot(&self) -> Backup {
         match self.freeze() {
-            Ok(frozen) => Backup::Frozen(frozen, self.file.clone()),
+            Ok(read_transaction) => Backup::Frozen(read_transaction, self.file.clone()),
             Err(error) => Backup::Failed(error.to_string()),
         }
     }
 
     fn restore(&mut self, mut chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
         let copy = TemporaryCopy::of(&self.file, TemporaryCopy::RESTORED);
-        let written: io::Result<()> = File::create(&copy.0)
+        let write_result: io::Result<()> = File::create(&copy.0)
             .and_then(|mut file| chunks.try_for_each(|chunk| file.write_all(&chunk)));
         // The fault is this node's, not the snapshot's, so the node stops as in `apply`.
-        if let Err(error) = written {
+        if let Err(error) = write_result {
             panic!("the snapshot cannot be written beside the database: {error}");
         }
-        let installed = self.install(&copy.0);
-        match installed.as_ref().map_err(Error::sqlite_error_code) {
+        let install_result = self.install(&copy.0);
+        match install_result.as_ref().map_err(Error::sqlite_error_code) {
             Err(Some(ErrorCode::NotADatabase | ErrorCode::DatabaseCorrupt)) => {
                 Err("the snapshot is not a SQLite database")
             }
             Err(Some(ErrorCode::Unknown)) => Err("the snapshot lacks the table replica_applied"),
             _ => {
-                or_stop(installed);
+                or_stop(install_result);
                 Ok(())
             }
         }

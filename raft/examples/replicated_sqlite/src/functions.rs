@@ -27,14 +27,14 @@ const DETERMINISTIC: &str = "-> ->> abs avg bm25 ceil ceiling changes char coale
 /// Deterministic unless an argument asks for the clock or the time zone.
 const DATE_AND_TIME: &str = "date datetime julianday strftime time timediff unixepoch";
 
-/// Replaces the functions that do not fail at the length limit. `length` follows that limit.
-pub fn limit(connection: &Connection, length: &Arc<AtomicI32>) -> rusqlite::Result<()> {
+/// Replaces the functions that do not fail at the length limit. `length_limit` follows that limit.
+pub fn limit(connection: &Connection, length_limit: &Arc<AtomicI32>) -> rusqlite::Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
     for name in ["format", "printf"] {
         connection
             .create_scalar_function(name, -1, flags, |call| with_error_code(|| printf(call)))?;
     }
-    json_group::register(connection, length)
+    json_group::register(connection, length_limit)
 }
 
 /// SQLite's own version returns NULL for a result above the limit. This one fails like other
@@ -54,27 +54,37 @@ fn printf(call: &Context<'_>) -> rusqlite::Result<Output> {
 
 /// Restricts the functions of a connection that runs commands.
 pub fn restrict(connection: &Connection) -> rusqlite::Result<()> {
-    for (name, arguments) in restricted()? {
+    for (name, argument_count) in restricted_functions()? {
         let flags = FunctionFlags::SQLITE_UTF8;
         if is_one_of(name, DATE_AND_TIME) {
             let flags = flags | FunctionFlags::SQLITE_DETERMINISTIC;
-            connection.create_scalar_function(name.as_str(), *arguments, flags, move |call| {
-                with_error_code(|| match reads_clock(name, call) {
-                    true => Err(rejected(&format!("{name}() of the current or local time"))),
-                    false => call_builtin(name, "", call),
-                })
-            })?;
+            connection.create_scalar_function(
+                name.as_str(),
+                *argument_count,
+                flags,
+                move |call| {
+                    with_error_code(|| match reads_clock(name, call) {
+                        true => Err(nondeterminism_error(&format!(
+                            "{name}() of the current or local time"
+                        ))),
+                        false => call_builtin(name, "", call),
+                    })
+                },
+            )?;
         } else {
-            connection.create_scalar_function(name.as_str(), *arguments, flags, move |_| {
-                Err::<Value, _>(rejected(&format!("{name}()")))
-            })?;
+            connection.create_scalar_function(
+                name.as_str(),
+                *argument_count,
+                flags,
+                move |_| Err::<Value, _>(nondeterminism_error(&format!("{name}()"))),
+            )?;
         }
     }
     Ok(())
 }
 
 /// Name and argument count of each function that this build of SQLite has and the list lacks.
-fn restricted() -> rusqlite::Result<&'static [(String, i32)]> {
+fn restricted_functions() -> rusqlite::Result<&'static [(String, i32)]> {
     static RESTRICTED: OnceLock<Vec<(String, i32)>> = OnceLock::new();
     if let Some(functions) = RESTRICTED.get() {
         return Ok(functions);
@@ -87,14 +97,14 @@ fn restricted() -> rusqlite::Result<&'static [(String, i32)]> {
     Ok(RESTRICTED.get_or_init(|| functions))
 }
 
-fn rejected(function: &str) -> Error {
+fn nondeterminism_error(function: &str) -> Error {
     let reason = format!("{function} may differ between replicas: send the value itself");
     Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ERROR), Some(reason))
 }
 
 /// See <https://sqlite.org/lang_datefunc.html>: a missing time value means "now", as does "subsec".
 fn reads_clock(name: &str, call: &Context<'_>) -> bool {
-    let times = match name {
+    let time_positions = match name {
         "strftime" => 1..2,
         "timediff" => 0..2,
         _ => 0..1,
@@ -104,9 +114,9 @@ fn reads_clock(name: &str, call: &Context<'_>) -> bool {
         let before_nul = bytes.split(|byte| *byte == 0).next().unwrap_or_default();
         is_one_of(&String::from_utf8_lossy(before_nul), words)
     };
-    call.len() < times.end
-        || (times.end..call.len()).any(|modifier| argument_is(modifier, "localtime utc"))
-        || times
+    call.len() < time_positions.end
+        || (time_positions.end..call.len()).any(|modifier| argument_is(modifier, "localtime utc"))
+        || time_positions
             .into_iter()
             .any(|time| argument_is(time, "now subsec subsecond"))
 }

@@ -3,7 +3,7 @@
 use crate::{
     functions, memory,
     policy::{self, Mode},
-    response::{self, ROWS_MAX},
+    response::{self, ROWS_BYTES_MAX},
     schema,
     script::{Kind, Script, Statement, rejection},
 };
@@ -86,27 +86,27 @@ impl From<Error> for Failure {
 pub struct Guard {
     /// Unrestricted except during [`Guard::run`].
     pub connection: Connection,
-    watch: Arc<Watch>,
+    monitor: Arc<RunMonitor>,
     /// The length limit in force.
     length: Arc<AtomicI32>,
 }
 
 /// Shared with SQLite's callbacks. Empty while no client's SQL runs.
 #[derive(Default)]
-struct Watch(Mutex<Option<Run>>);
+struct RunMonitor(Mutex<Option<TextRun>>);
 
-impl Watch {
-    fn lock(&self) -> MutexGuard<'_, Option<Run>> {
+impl RunMonitor {
+    fn lock(&self) -> MutexGuard<'_, Option<TextRun>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn with<T>(&self, update: impl FnOnce(&mut Run) -> T) -> Option<T> {
+    fn with<T>(&self, update: impl FnOnce(&mut TextRun) -> T) -> Option<T> {
         self.lock().as_mut().map(update)
     }
 }
 
 /// The state of the text that is running.
-struct Run {
+struct TextRun {
     mode: Mode,
     budget: Budget,
     unbatched_tables: Arc<BTreeSet<String>>,
@@ -120,7 +120,7 @@ struct Run {
     violation: Option<String>,
 }
 
-impl Run {
+impl TextRun {
     fn authorize(&mut self, context: AuthContext<'_>) -> Authorization {
         match context.action {
             AuthAction::CreateTable { table_name } => {
@@ -186,24 +186,24 @@ impl Guard {
     }
 
     fn new(connection: Connection) -> rusqlite::Result<Self> {
-        let watch = Arc::new(Watch::default());
-        let shared = Arc::clone(&watch);
+        let monitor = Arc::new(RunMonitor::default());
+        let callback_monitor = Arc::clone(&monitor);
         connection.authorizer(Some(move |context: AuthContext<'_>| {
-            let verdict = shared.with(|run| run.authorize(context));
+            let verdict = callback_monitor.with(|run| run.authorize(context));
             verdict.unwrap_or(Authorization::Allow)
         }));
-        let shared = Arc::clone(&watch);
-        let on_progress = move || shared.with(Run::on_progress).unwrap_or(false);
+        let callback_monitor = Arc::clone(&monitor);
+        let on_progress = move || callback_monitor.with(TextRun::on_progress).unwrap_or(false);
         connection.progress_handler(STEPS_PER_CHECK.into(), Some(on_progress));
-        let shared = Arc::clone(&watch);
+        let callback_monitor = Arc::clone(&monitor);
         connection.update_hook(Some(move |action, _: &str, _: &str, rowid| {
-            shared.with(|run| run.on_write(action, rowid));
+            callback_monitor.with(|run| run.on_write(action, rowid));
         }));
         let length = Arc::default();
         functions::limit(&connection, &length)?;
         let guard = Self {
             connection,
-            watch,
+            monitor,
             length,
         };
         guard.configure(false, UNLIMITED)?;
@@ -231,7 +231,7 @@ impl Guard {
     ) -> Result<String, Failure> {
         let (Budget::Time { length, .. } | Budget::Steps { length, .. }) = budget;
         self.configure(true, length).map_err(Failure::Local)?;
-        *self.watch.lock() = Some(Run {
+        *self.monitor.lock() = Some(TextRun {
             mode,
             budget,
             unbatched_tables,
@@ -243,7 +243,7 @@ impl Guard {
         });
         let mut rows = String::new();
         let mut outcome = script.statements.iter().try_for_each(|statement| {
-            self.watch.with(|run| {
+            self.monitor.with(|run| {
                 run.keyword.clone_from(&statement.keyword);
                 (run.created_table, run.has_select) = (None, false);
             });
@@ -252,17 +252,17 @@ impl Guard {
         });
         if outcome.is_ok() && mode == Mode::Isolated {
             // A savepoint makes full-text tables write their buffers now, within the budget.
-            let flushed = self.connection.execute_batch("SAVEPOINT flush");
-            outcome = self.explain("COMMIT", flushed.map_err(Failure::from));
+            let flush_result = self.connection.execute_batch("SAVEPOINT flush");
+            outcome = self.explain("COMMIT", flush_result.map_err(Failure::from));
         }
-        *self.watch.lock() = None;
+        *self.monitor.lock() = None;
         self.configure(false, UNLIMITED).map_err(Failure::Local)?;
         outcome.map(|()| rows)
     }
 
     /// Names the statement in a rejection. A violation counts even if SQLite went on after it.
     fn explain(&self, sql: &str, outcome: Result<(), Failure>) -> Result<(), Failure> {
-        let violation = self.watch.with(|run| run.violation.take()).flatten();
+        let violation = self.monitor.with(|run| run.violation.take()).flatten();
         match (violation, outcome) {
             (Some(reason), _) | (None, Err(Failure::Rejected(reason))) => {
                 Err(Failure::Rejected(rejection(sql, &reason)))
@@ -291,12 +291,12 @@ impl Guard {
                     return Err(Failure::TooLong);
                 }
                 let mut batch = Batch::new(connection, statement.sql);
-                while let Some(mut prepared) = batch.next()? {
-                    let mut result = prepared.query([])?;
-                    while let Some(row) = result.next()? {
+                while let Some(mut prepared_statement) = batch.next()? {
+                    let mut result_rows = prepared_statement.query([])?;
+                    while let Some(row) = result_rows.next()? {
                         if !response::append(rows, row)? {
                             return Err(Failure::Rejected(format!(
-                                "the rows have more than {ROWS_MAX} bytes: ask for fewer at a time"
+                                "the rows have more than {ROWS_BYTES_MAX} bytes: ask for fewer at a time"
                             )));
                         }
                     }
@@ -311,7 +311,7 @@ impl Guard {
     fn declare(&self, name: &str, definition: &str) -> Result<(), Failure> {
         // Compiling checks the syntax, the module, and that the name is free.
         Batch::new(&self.connection, definition).next()?;
-        self.unwatched(|connection| {
+        self.unmonitored(|connection| {
             connection.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, false)?;
             connection.execute_batch("PRAGMA writable_schema = ON")?;
             let insert = "INSERT INTO sqlite_schema VALUES ('table', ?1, ?1, 0, ?2)";
@@ -323,12 +323,12 @@ impl Guard {
     /// `CREATE TABLE … AS SELECT` renames duplicate columns to `x:1` up to `x:4`, and further
     /// duplicates with random numbers.
     fn check_column_names(&self) -> Result<(), Failure> {
-        let table = |run: &mut Run| run.created_table.take().filter(|_| run.has_select);
-        let Some(table) = self.watch.with(table).flatten() else {
+        let table = |run: &mut TextRun| run.created_table.take().filter(|_| run.has_select);
+        let Some(table) = self.monitor.with(table).flatten() else {
             return Ok(());
         };
         let is_random = |part: &[u8]| part[0] == b':' && part[1..].iter().all(u8::is_ascii_digit);
-        let columns = self.unwatched(|connection| schema::columns(connection, &table))?;
+        let columns = self.unmonitored(|connection| schema::columns(connection, &table))?;
         if columns
             .iter()
             .any(|column| column.name.as_bytes().windows(4).any(is_random))
@@ -340,13 +340,13 @@ impl Guard {
     }
 
     /// Runs the replica's own SQL in the middle of a client's text.
-    fn unwatched<T>(
+    fn unmonitored<T>(
         &self,
         work: impl FnOnce(&Connection) -> rusqlite::Result<T>,
     ) -> Result<T, Failure> {
-        let run = self.watch.lock().take();
+        let run = self.monitor.lock().take();
         let outcome = work(&self.connection);
-        *self.watch.lock() = run;
+        *self.monitor.lock() = run;
         Ok(outcome?)
     }
 }

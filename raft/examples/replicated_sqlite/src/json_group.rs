@@ -18,21 +18,21 @@ use std::{
 /// Marks a text that a JSON function has returned, and that is therefore not quoted again.
 const JSON_SUBTYPE: u32 = b'J' as u32;
 
-/// Replaces the aggregates. `length` follows the connection's length limit.
-pub fn register(connection: &Connection, length: &Arc<AtomicI32>) -> Result<()> {
+/// Replaces the aggregates. `length_limit` follows the connection's length limit.
+pub fn register(connection: &Connection, length_limit: &Arc<AtomicI32>) -> Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8
         | FunctionFlags::SQLITE_DETERMINISTIC
         | FunctionFlags::SQLITE_SUBTYPE
         | FunctionFlags::SQLITE_RESULT_SUBTYPE;
     for (prefix, is_binary) in [("json", false), ("jsonb", true)] {
-        for (kind, arguments, brackets) in [("array", 1, *b"[]"), ("object", 2, *b"{}")] {
+        for (kind, argument_count, brackets) in [("array", 1, *b"[]"), ("object", 2, *b"{}")] {
             let group = JsonGroup {
                 brackets,
                 is_binary,
-                length: Arc::clone(length),
+                length_limit: Arc::clone(length_limit),
             };
             let name = format!("{prefix}_group_{kind}");
-            connection.create_window_function(name.as_str(), arguments, flags, group)?;
+            connection.create_window_function(name.as_str(), argument_count, flags, group)?;
         }
     }
     Ok(())
@@ -41,7 +41,7 @@ pub fn register(connection: &Connection, length: &Arc<AtomicI32>) -> Result<()> 
 struct JsonGroup {
     brackets: [u8; 2],
     is_binary: bool,
-    length: Arc<AtomicI32>,
+    length_limit: Arc<AtomicI32>,
 }
 
 #[derive(Default)]
@@ -70,10 +70,10 @@ impl Aggregate<Members, (Output, SubType)> for JsonGroup {
             let arguments: Vec<_> = (0..row.len())
                 .map(|position| row.get_raw(position))
                 .collect();
-            let last = row.len() - 1;
-            let is_json = row.get_subtype(last) == JSON_SUBTYPE
-                && matches!(arguments[last], ValueRef::Text(_));
-            let label = if last == 1 {
+            let value_position = row.len() - 1;
+            let is_json = row.get_subtype(value_position) == JSON_SUBTYPE
+                && matches!(arguments[value_position], ValueRef::Text(_));
+            let label = if value_position == 1 {
                 "json_quote(CAST(? AS TEXT)) || ':' ||"
             } else {
                 ""
@@ -84,7 +84,7 @@ impl Aggregate<Members, (Output, SubType)> for JsonGroup {
                 // No operand is NULL, unless SQLite could not allocate it.
                 return Err(error(ffi::SQLITE_NOMEM));
             };
-            if members.text.len() + member.len() > self.length.load(Relaxed) as usize {
+            if members.text.len() + member.len() > self.length_limit.load(Relaxed) as usize {
                 return Err(error(ffi::SQLITE_TOOBIG));
             }
             members.sizes.push_back(member.len());

@@ -98,26 +98,26 @@ async fn main() -> ExitCode {
 }
 
 async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
-    let words: Vec<String> = env::args().skip(1).collect();
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let args: Vec<String> = env::args().skip(1).collect();
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let trial_timeout = trial::timeout()?;
-    if let [trial::ARGUMENT, file] = words[..] {
+    if let [trial::ARGUMENT, file] = args[..] {
         return Ok(trial::serve(file.as_ref(), trial_timeout)?);
     }
-    let [dir, addresses, command @ ..] = &words[..] else {
+    let [dir, addresses, command @ ..] = &args[..] else {
         return Err(USAGE.into());
     };
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
-    if let ["recover", data] = command {
-        return recover(data.as_ref(), dir.as_ref(), &addresses?);
+    if let ["recover", data_dir] = command {
+        return recover(data_dir.as_ref(), dir.as_ref(), &addresses?);
     }
     let cluster = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
     match command {
-        ["run", node, bytes @ ..] => {
+        ["run", node, snapshot_bytes @ ..] => {
             log_to(stderr);
             let node = NodeId(node.parse()?);
-            let cluster = match bytes {
-                [bytes] => cluster.with_snapshot_every(bytes.parse()?),
+            let cluster = match snapshot_bytes {
+                [snapshot_bytes] => cluster.with_snapshot_every(snapshot_bytes.parse()?),
                 _ => cluster,
             };
             let database = Database::open(&database_of(&cluster.data(node)))?;
@@ -163,8 +163,8 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
 }
 
 /// The database is beside the node's data directory, because the two belong together.
-fn database_of(data: &Path) -> PathBuf {
-    data.with_extension("sqlite")
+fn database_of(data_dir: &Path) -> PathBuf {
+    data_dir.with_extension("sqlite")
 }
 
 fn log_to(stderr: NonBlocking) {
@@ -179,9 +179,9 @@ async fn serve(mut node: ReplicaNode<Raft>) -> Result<(), Box<dyn Error>> {
     Ok(node.wait().await?)
 }
 
-fn recover(data: &Path, dir: &Path, addresses: &[SocketAddr]) -> Result<(), Box<dyn Error>> {
-    let survivors = [Survivor::read::<Raft>(data)?];
-    let mut database = Some(Database::open(&database_of(data))?);
+fn recover(data_dir: &Path, dir: &Path, addresses: &[SocketAddr]) -> Result<(), Box<dyn Error>> {
+    let survivors = [Survivor::read::<Raft>(data_dir)?];
+    let mut database = Some(Database::open(&database_of(data_dir))?);
     let options = RecoveryOptions::default().with_state::<Raft, _>(|_| Ok(database.take()));
     recovery::create_cluster::<Raft>(Source::Survivors(&survivors), dir, addresses, options)?;
     let [survivor] = survivors;

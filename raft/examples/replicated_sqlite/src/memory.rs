@@ -13,16 +13,16 @@ const BYTES_MAX: usize = 256 << 20;
 /// SQLite's default cache size. Beyond it, a temporary table or a sort continues on disk.
 const TEMPORARY_TABLE_BYTES: usize = 2 << 20;
 /// Functions whose result is no longer than their argument.
-const SHRINKING: [&str; 5] = ["length", "octet_length", "substr", "substring", "typeof"];
+const SHRINKING_FUNCTIONS: [&str; 5] = ["length", "octet_length", "substr", "substring", "typeof"];
 /// Registers that a query may fill with stored values above [`LENGTH_MAX`].
 const COPIES_MAX: usize = 8;
 
-/// Rejects `sql` if it could exceed the limit with values of `length` bytes. Above
+/// Rejects `sql` if it could exceed the limit with values of `value_bytes_max` bytes. Above
 /// [`LENGTH_MAX`], it may only make a few copies of stored values or of their parts.
-pub fn check(connection: &Connection, sql: &str, length: i32) -> Result<(), Failure> {
+pub fn check(connection: &Connection, sql: &str, value_bytes_max: i32) -> Result<(), Failure> {
     let mut explain = connection.prepare(&format!("EXPLAIN {sql}"))?;
     let mut instructions = explain.raw_query();
-    let (mut program, mut tables, mut registers) = (0, 0, BTreeSet::new());
+    let (mut program_number, mut temporary_table_count, mut registers) = (0, 0, BTreeSet::new());
     while let Some(instruction) = instructions.next()? {
         let (p2, p3): (i64, i64) = (instruction.get(3)?, instruction.get(4)?);
         // See <https://sqlite.org/opcode.html>.
@@ -35,31 +35,34 @@ pub fn check(connection: &Connection, sql: &str, length: i32) -> Result<(), Fail
             "Move" => p2..=p2 + p3 - 1,
             // Each trigger is a program with its own registers.
             "Init" => {
-                program += 1;
+                program_number += 1;
                 continue;
             }
             "OpenAutoindex" | "OpenEphemeral" | "SorterOpen" => {
-                tables += 1;
+                temporary_table_count += 1;
                 continue;
             }
             _ => continue,
         };
-        registers.extend(outputs.map(|register| (program, register)));
-        if length > LENGTH_MAX {
+        registers.extend(outputs.map(|register| (program_number, register)));
+        if value_bytes_max > LENGTH_MAX {
             let call = instruction.get_ref(5)?.as_str().unwrap_or_default();
             let only_copies = match opcode {
                 "Column" | "Copy" | "Move" | "SCopy" => true,
                 "Function" | "PureFunc" => call
                     .split_once('(')
-                    .is_some_and(|(name, _)| SHRINKING.contains(&name)),
+                    .is_some_and(|(name, _)| SHRINKING_FUNCTIONS.contains(&name)),
                 _ => false,
             };
             if !only_copies || registers.len() > COPIES_MAX {
                 return Err(Failure::TooLong);
             }
-        } else if registers.len() * length as usize + tables * TEMPORARY_TABLE_BYTES > BYTES_MAX {
+        } else if registers.len() * value_bytes_max as usize
+            + temporary_table_count * TEMPORARY_TABLE_BYTES
+            > BYTES_MAX
+        {
             return Err(Failure::Rejected(format!(
-                "with values of up to {length} bytes, the statement could take more than {} MiB \
+                "with values of up to {value_bytes_max} bytes, the statement could take more than {} MiB \
                  of memory: use fewer columns and expressions, or shorter values",
                 BYTES_MAX >> 20
             )));

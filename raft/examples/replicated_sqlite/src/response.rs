@@ -4,17 +4,17 @@ use rusqlite::{Row, types::ValueRef};
 use std::fmt::Write as _;
 
 /// Most bytes of rows in a response. Equal on all replicas, because a command with more fails.
-pub const ROWS_MAX: usize = 1 << 20;
+pub const ROWS_BYTES_MAX: usize = 1 << 20;
 
 /// Appends a row as one line, with tabs between its values. Returns false if the rows exceed
-/// [`ROWS_MAX`].
+/// [`ROWS_BYTES_MAX`].
 pub fn append(rows: &mut String, row: &Row<'_>) -> rusqlite::Result<bool> {
     for column in 0..row.as_ref().column_count() {
         if column > 0 {
             rows.push('\t');
         }
         let value = row.get_ref(column)?;
-        if rows.len() + value.as_bytes().map_or(0, <[u8]>::len) > ROWS_MAX {
+        if rows.len() + value.as_bytes().map_or(0, <[u8]>::len) > ROWS_BYTES_MAX {
             return Ok(false);
         }
         // Writing into a `String` cannot fail.
@@ -35,7 +35,9 @@ pub fn append(rows: &mut String, row: &Row<'_>) -> rusqlite::Result<bool> {
 pub fn encode(outcome: Result<String, String>) -> Vec<u8> {
     match outcome {
         Ok(rows) => match rows.strip_suffix('\n') {
-            Some(short) if !short.is_empty() && !short.ends_with('\n') => format!("+{short}"),
+            Some(trimmed_rows) if !trimmed_rows.is_empty() && !trimmed_rows.ends_with('\n') => {
+                format!("+{trimmed_rows}")
+            }
             _ => format!("+{rows}"),
         },
         Err(reason) => format!("-{reason}"),

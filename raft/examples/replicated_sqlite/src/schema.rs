@@ -10,19 +10,19 @@ use std::{collections::BTreeSet, sync::Arc};
 /// behind them, keep state in the connection. Deferred foreign keys are checked only by a real
 /// commit.
 pub fn unbatched_tables(connection: &Connection) -> rusqlite::Result<Arc<BTreeSet<String>>> {
-    const VIRTUAL: &str = "
+    const SELECT_VIRTUAL_TABLES: &str = "
         WITH tables AS (SELECT * FROM sqlite_schema WHERE type = 'table')
         SELECT lower(t.name) FROM tables AS v CROSS JOIN tables AS t
             WHERE v.rootpage = 0 AND instr(lower(t.name) || '_', lower(v.name) || '_') = 1";
-    const DEFERRED: &str =
+    const SELECT_DEFERRED_TABLES: &str =
         "SELECT lower(name) FROM sqlite_schema WHERE type = 'table' AND sql LIKE '%DEFERRED%'";
-    let mut tables = BTreeSet::from_iter(names(connection, VIRTUAL)?);
-    for child in names(connection, DEFERRED)? {
-        connection.pragma(None, "foreign_key_list", &child, |key| {
-            tables.insert(key.get::<_, String>("table")?.to_ascii_lowercase());
+    let mut tables = BTreeSet::from_iter(names(connection, SELECT_VIRTUAL_TABLES)?);
+    for child_table in names(connection, SELECT_DEFERRED_TABLES)? {
+        connection.pragma(None, "foreign_key_list", &child_table, |foreign_key| {
+            tables.insert(foreign_key.get::<_, String>("table")?.to_ascii_lowercase());
             Ok(())
         })?;
-        tables.insert(child);
+        tables.insert(child_table);
     }
     Ok(Arc::new(tables))
 }

@@ -51,7 +51,7 @@ impl<'a> Script<'a> {
                     return Err(rejection(sql, "syntax error: is a semicolon missing?"));
                 }
                 if is_begin == in_transaction {
-                    return Err(rejection(sql, UNPAIRED));
+                    return Err(rejection(sql, UNPAIRED_REASON));
                 }
                 in_transaction = is_begin;
             } else if !starts_with(&tokens, "CREATE TABLE IF NOT EXISTS sqlite_sequence") {
@@ -61,7 +61,7 @@ impl<'a> Script<'a> {
             }
         }
         if in_transaction {
-            return Err(UNPAIRED.into());
+            return Err(UNPAIRED_REASON.into());
         }
         if let [statement] = &statements[..]
             && statement.kind == Kind::ForeignKeys(false)
@@ -70,7 +70,10 @@ impl<'a> Script<'a> {
             return Err(rejection(statement.sql, reason));
         }
         let script = Self { statements };
-        let explain = script.statements.iter().find(|s| s.keyword == "EXPLAIN");
+        let explain = script
+            .statements
+            .iter()
+            .find(|statement| statement.keyword == "EXPLAIN");
         if let Some(explain) = explain.filter(|_| !script.is_read_only()) {
             let reason = "EXPLAIN differs between replicas: use it in a text that only reads";
             return Err(rejection(explain.sql, reason));
@@ -87,17 +90,22 @@ impl<'a> Script<'a> {
     }
 }
 
-const UNPAIRED: &str = "BEGIN and COMMIT must be paired: send a whole transaction in one text";
+const UNPAIRED_REASON: &str =
+    "BEGIN and COMMIT must be paired: send a whole transaction in one text";
 
 /// A message that names the statement and the reason.
 pub fn rejection(sql: &str, reason: &str) -> String {
-    const SHOWN: usize = 60;
-    let start: String = sql.chars().take(SHOWN).collect();
-    let ellipsis = if start.len() < sql.len() { "…" } else { "" };
+    const SHOWN_CHARS_MAX: usize = 60;
+    let sql_prefix: String = sql.chars().take(SHOWN_CHARS_MAX).collect();
+    let ellipsis = if sql_prefix.len() < sql.len() {
+        "…"
+    } else {
+        ""
+    };
     // RAISE can compute a reason of any length, and every replica stores it.
     format!(
         "{reason:.1000} (in `{}{ellipsis}`)",
-        start.replace('\n', " ")
+        sql_prefix.replace('\n', " ")
     )
 }
 
@@ -205,10 +213,10 @@ fn unquote(token: &str) -> String {
 
 /// Takes the next non-empty statement from `rest`, and returns its text and its tokens.
 fn next_statement<'a>(rest: &mut &'a str) -> Option<(&'a str, Vec<&'a str>)> {
-    let (mut from, mut length, mut tokens) = (*rest, 0, Vec::new());
+    let (mut statement_start, mut length, mut tokens) = (*rest, 0, Vec::new());
     while !rest.is_empty() {
         if tokens.is_empty() {
-            from = rest;
+            statement_start = rest;
         }
         let token;
         (token, *rest) = rest.split_at(token_length(rest));
@@ -217,12 +225,12 @@ fn next_statement<'a>(rest: &mut &'a str) -> Option<(&'a str, Vec<&'a str>)> {
         }
         if token != ";" || is_in_trigger(&tokens) {
             tokens.push(token);
-            length = from.len() - rest.len();
+            length = statement_start.len() - rest.len();
         } else if !tokens.is_empty() {
             break;
         }
     }
-    (!tokens.is_empty()).then(|| (&from[..length], tokens))
+    (!tokens.is_empty()).then(|| (&statement_start[..length], tokens))
 }
 
 /// The body of a trigger contains semicolons, and ends with `; END`.
@@ -235,21 +243,21 @@ fn is_in_trigger(tokens: &[&str]) -> bool {
 
 /// Length of the word, quoted text, comment or single character with which `text` starts.
 fn token_length(text: &str) -> usize {
-    let through = |from: usize, end: &str| {
+    let length_through = |from: usize, end: &str| {
         let position = text[from..].find(end);
         position.map_or(text.len(), |offset| from + offset + end.len())
     };
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '$' || !c.is_ascii();
     match text.as_bytes() {
-        [b'-', b'-', ..] => through(2, "\n"),
-        [b'/', b'*', ..] => through(2, "*/"),
-        [b'[', ..] => through(1, "]"),
+        [b'-', b'-', ..] => length_through(2, "\n"),
+        [b'/', b'*', ..] => length_through(2, "*/"),
+        [b'[', ..] => length_through(1, "]"),
         [b'\'' | b'"' | b'`', ..] => {
             let quote = &text[..1];
-            let mut length = through(1, quote);
+            let mut length = length_through(1, quote);
             // A doubled quote stands for itself.
             while text[length..].starts_with(quote) {
-                length = through(length + 1, quote);
+                length = length_through(length + 1, quote);
             }
             length
         }

@@ -44,9 +44,9 @@ impl Trials {
 
     /// Fails if the text exceeded a limit, or could not be tried.
     pub fn run(&mut self, text: &[u8]) -> io::Result<()> {
-        if let Some((rejected, at)) = &self.last_rejection
-            && rejected == text
-            && at.elapsed() < REJECTION_LIFETIME
+        if let Some((rejected_text, rejected_at)) = &self.last_rejection
+            && rejected_text == text
+            && rejected_at.elapsed() < REJECTION_LIFETIME
         {
             return Err(io::ErrorKind::TimedOut.into());
         }
@@ -56,9 +56,9 @@ impl Trials {
             Some(child) => child,
             None => self.spawn()?,
         };
-        let started = Instant::now();
+        let started_at = Instant::now();
         let outcome = exchange(&mut child, text);
-        if outcome.is_err() && started.elapsed() > SLOW_TRIAL {
+        if outcome.is_err() && started_at.elapsed() > SLOW_TRIAL {
             self.last_rejection = Some((text.to_vec(), Instant::now()));
         }
         match outcome {
@@ -71,9 +71,9 @@ impl Trials {
 
     fn spawn(&self) -> io::Result<Child> {
         // On Linux this path stays valid after an upgrade has replaced the program's file.
-        let running = Path::new("/proc/self/exe");
-        let program = match running.exists() {
-            true => running.to_owned(),
+        let running_program = Path::new("/proc/self/exe");
+        let program = match running_program.exists() {
+            true => running_program.to_owned(),
             false => env::current_exe()?,
         };
         Command::new(program)
@@ -114,10 +114,12 @@ pub fn serve(file: &Path, timeout: Duration) -> io::Result<()> {
         // A new page is written twice, and the log and a copy of the database need space too.
         let volume = rustix::fs::statvfs(file)?;
         let growth_max = (volume.f_bavail * volume.f_frsize / 4).saturating_sub(16 << 20);
-        let (file, (sender, outcome)) = (file.to_owned(), mpsc::channel());
-        thread::spawn(move || sender.send(database::try_text(&file, &text, growth_max).is_ok()));
+        let (file, (outcome_tx, outcome_rx)) = (file.to_owned(), mpsc::channel());
         thread::spawn(move || {
-            if outcome.recv_timeout(timeout) != Ok(true) || writeln!(io::stdout()).is_err() {
+            outcome_tx.send(database::try_text(&file, &text, growth_max).is_ok())
+        });
+        thread::spawn(move || {
+            if outcome_rx.recv_timeout(timeout) != Ok(true) || writeln!(io::stdout()).is_err() {
                 process::exit(1);
             }
         });

@@ -52,19 +52,19 @@ async fn sql(sessions: &SessionPool, text: String) -> Result<String, SessionErro
 fn content(file: &Path) -> rusqlite::Result<(i64, Vec<(i64, String)>)> {
     let database = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
     database.busy_timeout(TIMEOUT)?;
-    let reading = database.unchecked_transaction()?;
-    let applied = reading.query_row("SELECT max(entry) FROM replica_applied", [], |row| {
+    let transaction = database.unchecked_transaction()?;
+    let applied = transaction.query_row("SELECT max(entry) FROM replica_applied", [], |row| {
         row.get(0)
     })?;
-    let mut rows = reading.prepare("SELECT number, text FROM numbers ORDER BY rowid")?;
+    let mut rows = transaction.prepare("SELECT number, text FROM numbers ORDER BY rowid")?;
     let rows = rows.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?;
     Ok((applied, rows.collect::<Result<_, _>>()?))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn databases_stay_equal_however_often_nodes_are_killed() {
-    let temp = TempDir::new().unwrap();
-    let dir = temp.path().join("cluster");
+    let temp_dir = TempDir::new().unwrap();
+    let dir = temp_dir.path().join("cluster");
     let (nodes, cluster) = start(&dir);
     let sessions = cluster.client().unwrap().session_pool(TIMEOUT);
     sql(
@@ -74,13 +74,13 @@ async fn databases_stay_equal_however_often_nodes_are_killed() {
     .await
     .unwrap();
 
-    let (written, is_over) = (
+    let (write_count, is_over) = (
         Arc::new(AtomicU64::new(0)),
         Arc::new(AtomicBool::new(false)),
     );
     let writers: Vec<_> = (0..4_u64)
         .map(|writer| {
-            let (sessions, written) = (sessions.clone(), Arc::clone(&written));
+            let (sessions, write_count) = (sessions.clone(), Arc::clone(&write_count));
             let is_over = Arc::clone(&is_over);
             tokio::spawn(async move {
                 let mut numbers = BTreeSet::new();
@@ -91,7 +91,7 @@ async fn databases_stay_equal_however_often_nodes_are_killed() {
                     let text = format!("INSERT INTO numbers VALUES ({number}, 'number {number}')");
                     sql(&sessions, text).await.unwrap();
                     numbers.insert(number.cast_signed());
-                    written.fetch_add(1, SeqCst);
+                    write_count.fetch_add(1, SeqCst);
                 }
                 numbers
             })
@@ -100,13 +100,13 @@ async fn databases_stay_equal_however_often_nodes_are_killed() {
 
     for kill in 0..KILLS {
         // Kill the node at an arbitrary point of its writes and snapshots.
-        let target = written.load(SeqCst) + 1 + kill * 7 % 23;
-        let waited = timeout(TIMEOUT, async {
-            while written.load(SeqCst) < target {
+        let target_count = write_count.load(SeqCst) + 1 + kill * 7 % 23;
+        let wait_for_writes = timeout(TIMEOUT, async {
+            while write_count.load(SeqCst) < target_count {
                 sleep(Duration::from_millis(1)).await;
             }
         });
-        waited
+        wait_for_writes
             .await
             .unwrap_or_else(|_| panic!("no writes after {kill} kills"));
         let node = NODES[(kill * 5 % 3) as usize];
@@ -114,9 +114,9 @@ async fn databases_stay_equal_however_often_nodes_are_killed() {
         run(&nodes, node);
     }
     is_over.store(true, SeqCst);
-    let mut acknowledged = BTreeSet::new();
+    let mut acknowledged_numbers = BTreeSet::new();
     for writer in writers {
-        acknowledged.extend(writer.await.unwrap());
+        acknowledged_numbers.extend(writer.await.unwrap());
     }
 
     let files: Vec<PathBuf> = NODES
@@ -134,15 +134,22 @@ async fn databases_stay_equal_however_often_nodes_are_killed() {
         }
     });
     let contents = contents.await.expect("all nodes catch up");
-    println!("{KILLS} kills, {} rows", acknowledged.len());
+    println!("{KILLS} kills, {} rows", acknowledged_numbers.len());
     assert!(
         contents.iter().all(|content| *content == contents[0]),
         "databases differ"
     );
     let rows: Vec<i64> = contents[0].1.iter().map(|(number, _)| *number).collect();
-    let distinct: BTreeSet<i64> = rows.iter().copied().collect();
-    assert_eq!(rows.len(), distinct.len(), "a command was executed twice");
-    assert_eq!(distinct, acknowledged, "rows that were acknowledged");
+    let distinct_numbers: BTreeSet<i64> = rows.iter().copied().collect();
+    assert_eq!(
+        rows.len(),
+        distinct_numbers.len(),
+        "a command was executed twice"
+    );
+    assert_eq!(
+        distinct_numbers, acknowledged_numbers,
+        "rows that were acknowledged"
+    );
 
     // A node that is still replaying its log may report no checksum, so wait for a verdict.
     let operator = cluster.operator().unwrap();
@@ -154,30 +161,31 @@ async fn databases_stay_equal_however_often_nodes_are_killed() {
     };
     let report = timeout(TIMEOUT, compare()).await.unwrap();
     assert!(report.all_agree(), "{report}");
-    let outside = Connection::open(&files[1]).unwrap();
-    outside.busy_timeout(TIMEOUT).unwrap();
-    let planted = outside.execute("UPDATE numbers SET text = 'planted' WHERE rowid = 1", []);
-    assert_eq!(planted, Ok(1));
+    let outside_connection = Connection::open(&files[1]).unwrap();
+    outside_connection.busy_timeout(TIMEOUT).unwrap();
+    let update_result =
+        outside_connection.execute("UPDATE numbers SET text = 'planted' WHERE rowid = 1", []);
+    assert_eq!(update_result, Ok(1));
     let report = timeout(TIMEOUT, compare()).await.unwrap();
     assert_eq!(report.diverged(), [NODES[1]], "{report}");
 
     // All nodes but one are lost.
     NODES.iter().for_each(|node| nodes.kill(*node));
     let program = env!("CARGO_BIN_EXE_replicated_sqlite").into();
-    let recovered = Processes::new(program, dir.join("recovered"), 1);
-    let survivor = cluster.data(NODES[0]);
-    recovered
-        .ask(&["recover", survivor.to_str().unwrap()])
+    let recovered_nodes = Processes::new(program, dir.join("recovered"), 1);
+    let survivor_dir = cluster.data(NODES[0]);
+    recovered_nodes
+        .ask(&["recover", survivor_dir.to_str().unwrap()])
         .unwrap();
-    run(&recovered, NODES[0]);
-    let count = recovered.ask(&["sql", "SELECT count(*) FROM numbers"]);
+    run(&recovered_nodes, NODES[0]);
+    let count = recovered_nodes.ask(&["sql", "SELECT count(*) FROM numbers"]);
     assert_eq!(count, Ok(rows.len().to_string()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn queries_return_rows_and_nondeterministic_commands_are_rejected() {
-    let temp = TempDir::new().unwrap();
-    let dir = temp.path().join("cluster");
+    let temp_dir = TempDir::new().unwrap();
+    let dir = temp_dir.path().join("cluster");
     let (nodes, _) = start(&dir);
     let run_sql = |text| nodes.ask(&["sql", text]);
     assert_eq!(
@@ -196,11 +204,11 @@ async fn queries_return_rows_and_nondeterministic_commands_are_rejected() {
     );
     // A command that no node can execute is rejected. A panic would crash every node, and again at
     // each restart.
-    let tables = "CREATE TABLE a (x PRIMARY KEY); CREATE TABLE b (x REFERENCES a DEFERRABLE INITIALLY DEFERRED); \
+    let create_tables_sql = "CREATE TABLE a (x PRIMARY KEY); CREATE TABLE b (x REFERENCES a DEFERRABLE INITIALLY DEFERRED); \
                   CREATE TABLE c (x REFERENCES replica_applied); \
                   CREATE TABLE d (x, at DEFAULT CURRENT_TIMESTAMP, number DEFAULT (random()))";
-    assert_eq!(run_sql(tables), Ok(String::new()));
-    for invalid in [
+    assert_eq!(run_sql(create_tables_sql), Ok(String::new()));
+    for invalid_sql in [
         "INSERT INTO b VALUES (42)",
         "INSERT INTO c VALUES (1)",
         "CREATE UNIQUE INDEX u ON replica_applied (answer)",
@@ -216,12 +224,12 @@ async fn queries_return_rows_and_nondeterministic_commands_are_rejected() {
         "CREATE TEMP TABLE gone (x)",
         "no SQL",
     ] {
-        let reason = run_sql(invalid).expect_err(invalid);
+        let reason = run_sql(invalid_sql).expect_err(invalid_sql);
         assert!(!reason.is_empty());
     }
-    let endless =
+    let endless_query =
         "WITH RECURSIVE n (x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n) SELECT count(*) FROM n";
-    let reason = run_sql(endless).expect_err("the query is endless");
+    let reason = run_sql(endless_query).expect_err("the query is endless");
     assert!(reason.contains("took longer"), "{reason}");
     assert_eq!(run_sql("INSERT INTO d VALUES (1, 2, 3)"), Ok(String::new()));
     assert_eq!(run_sql("SELECT count(*) FROM people"), Ok("2".into()));
@@ -230,17 +238,17 @@ async fn queries_return_rows_and_nondeterministic_commands_are_rejected() {
 /// No budget of steps limits the compiler, or the work within one step.
 #[tokio::test(flavor = "multi_thread")]
 async fn texts_that_sqlite_cannot_interrupt_are_rejected() {
-    let temp = TempDir::new().unwrap();
-    let (nodes, _) = start(&temp.path().join("cluster"));
+    let temp_dir = TempDir::new().unwrap();
+    let (nodes, _) = start(&temp_dir.path().join("cluster"));
     let ask = |text: &str| nodes.ask(&["sql", text]);
     ask("CREATE TABLE t (x); INSERT INTO t VALUES (1)").unwrap();
     let levels = (1..=40).map(|n| format!(", c{n} AS (SELECT x + x AS x FROM c{})", n - 1));
-    let doubling = format!(
+    let doubling_query = format!(
         "WITH c0 AS (SELECT x FROM t){} SELECT x FROM c40",
         levels.collect::<String>()
     );
-    let quadratic = "SELECT instr(hex(zeroblob(7000000)), hex(zeroblob(3000000)) || 'x')";
-    for query in [doubling.as_str(), quadratic] {
+    let quadratic_query = "SELECT instr(hex(zeroblob(7000000)), hex(zeroblob(3000000)) || 'x')";
+    for query in [doubling_query.as_str(), quadratic_query] {
         for text in [query.to_owned(), format!("INSERT INTO t {query}")] {
             let reason = ask(&text).expect_err(&text);
             assert!(

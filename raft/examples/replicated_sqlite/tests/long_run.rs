@@ -56,9 +56,9 @@ fn random(seed: u64, draw: u64) -> u64 {
 struct Nodes {
     dir: PathBuf,
     addresses: Vec<SocketAddr>,
-    running: Mutex<BTreeMap<NodeId, Child>>,
+    children: Mutex<BTreeMap<NodeId, Child>>,
     /// The peak resident memory of each node over all its starts, in KiB.
-    peaks: Mutex<BTreeMap<NodeId, u64>>,
+    peak_kib_by_node: Mutex<BTreeMap<NodeId, u64>>,
 }
 
 impl Nodes {
@@ -67,7 +67,7 @@ impl Nodes {
     }
 
     /// Starts a node, and returns the time until it has every committed command.
-    async fn start(&self, node: NodeId, words: &[&str]) -> Duration {
+    async fn start(&self, node: NodeId, args: &[&str]) -> Duration {
         let addresses: Vec<_> = self.addresses.iter().map(ToString::to_string).collect();
         let log = File::options()
             .create(true)
@@ -77,13 +77,13 @@ impl Nodes {
         let mut child = Command::new(env!("CARGO_BIN_EXE_replicated_sqlite"))
             .arg(&self.dir)
             .arg(addresses.join(","))
-            .args(words)
+            .args(args)
             .stdout(Stdio::piped())
             .stderr(log.unwrap())
             .spawn()
             .unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        self.running.lock().unwrap().insert(node, child);
+        self.children.lock().unwrap().insert(node, child);
         let line = timeout(TIMEOUT, spawn_blocking(move || lines.next())).await;
         let line = line.expect("the node becomes ready").unwrap();
         assert!(line.is_some(), "node {node} exited while it started");
@@ -96,14 +96,14 @@ impl Nodes {
 
     /// Reads the kernel's high-water marks, which also cover the time between two samples.
     fn sample_memory(&self) {
-        for (node, child) in &*self.running.lock().unwrap() {
+        for (node, child) in &*self.children.lock().unwrap() {
             let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap();
             let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
             // A process that has exited has no such line; `kill` reports it.
             let Some(peak) = peak else { continue };
             let peak = peak.trim_end_matches("kB").trim().parse().unwrap();
-            let mut peaks = self.peaks.lock().unwrap();
-            let highest = peaks.entry(*node).or_default();
+            let mut peak_kib_by_node = self.peak_kib_by_node.lock().unwrap();
+            let highest = peak_kib_by_node.entry(*node).or_default();
             *highest = (*highest).max(peak);
         }
     }
@@ -111,7 +111,7 @@ impl Nodes {
     /// Sends SIGKILL.
     fn kill(&self, node: NodeId) {
         self.sample_memory();
-        let mut child = self.running.lock().unwrap().remove(&node).unwrap();
+        let mut child = self.children.lock().unwrap().remove(&node).unwrap();
         assert_eq!(child.try_wait().unwrap(), None, "node {node} exited");
         child.kill().unwrap();
         child.wait().unwrap();
@@ -120,8 +120,8 @@ impl Nodes {
 
 impl Drop for Nodes {
     fn drop(&mut self) {
-        let running = self.running.get_mut();
-        for child in running.unwrap_or_else(|e| e.into_inner()).values_mut() {
+        let children = self.children.get_mut();
+        for child in children.unwrap_or_else(|e| e.into_inner()).values_mut() {
             let _ = child.kill().and_then(|()| child.wait());
         }
         for node in (1..=4).map(NodeId).filter(|_| std::thread::panicking()) {
@@ -135,7 +135,7 @@ impl Drop for Nodes {
 
 #[derive(Default)]
 struct Load {
-    begun: AtomicU64,
+    started_commands: AtomicU64,
     acknowledged: AtomicU64,
     is_over: AtomicBool,
 }
@@ -148,7 +148,7 @@ impl Load {
     /// Sends command number `n` no earlier than `n` times `pause` after `started_at`.
     async fn write(self: Arc<Self>, sessions: SessionPool, started_at: Instant, pause: Duration) {
         while !self.is_over.load(SeqCst) {
-            let number = self.begun.fetch_add(1, SeqCst);
+            let number = self.started_commands.fetch_add(1, SeqCst);
             sleep_until(started_at + pause.mul_f64(number as f64)).await;
             let row = |row| {
                 let word = format!("{:016x}", random(number, row));
@@ -170,70 +170,84 @@ impl Load {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes over ten minutes and 40 GB of disk space"]
 async fn a_large_database_needs_little_memory_and_survives_kills() {
-    let size = parameter("MEGABYTES", 5_000) * 1_000_000;
+    let target_bytes = parameter("MEGABYTES", 5_000) * 1_000_000;
     let duration = Duration::from_secs(parameter("DURATION", 600));
-    let replace_at = size / 100 * parameter("REPLACE_AT", 50);
+    let replace_at_bytes = target_bytes / 100 * parameter("REPLACE_AT", 50);
     let kills_min = parameter("KILLS", 10) as usize;
     let seed = parameter("SEED", std::process::id().into());
 
     let mut addresses = free_addresses(4);
     let blank_address = addresses.pop().unwrap().to_string();
-    let temp = TempDir::new().unwrap();
-    let dir = temp.path().join("cluster");
+    let temp_dir = TempDir::new().unwrap();
+    let dir = temp_dir.path().join("cluster");
     let cluster = ClusterDir::open_or_create(&dir, &addresses).unwrap();
     let nodes = Nodes {
         dir,
         addresses,
-        running: Mutex::default(),
-        peaks: Mutex::default(),
+        children: Mutex::default(),
+        peak_kib_by_node: Mutex::default(),
     };
-    let database = |node| cluster.data(node).with_extension("sqlite");
-    let [first, second, lost, blank] = [1, 2, 3, 4].map(NodeId);
-    tokio::join!(nodes.run(first), nodes.run(second), nodes.run(lost));
+    let database_file = |node| cluster.data(node).with_extension("sqlite");
+    let [node_1, node_2, lost_node, blank_node] = [1, 2, 3, 4].map(NodeId);
+    tokio::join!(nodes.run(node_1), nodes.run(node_2), nodes.run(lost_node));
     let operator = cluster.operator().unwrap();
     let sessions = cluster.client().unwrap().session_pool(TIMEOUT);
-    let created = sessions.call("CREATE TABLE documents (body TEXT)").await;
-    assert_eq!(created.unwrap(), "+");
+    let create_result = sessions.call("CREATE TABLE documents (body TEXT)").await;
+    assert_eq!(create_result.unwrap(), "+");
 
     let (load, started_at) = (Arc::new(Load::default()), Instant::now());
-    let pause = duration.mul_f64((ROWS_PER_COMMAND * ROW_BYTES) as f64 / size as f64);
+    let pause = duration.mul_f64((ROWS_PER_COMMAND * ROW_BYTES) as f64 / target_bytes as f64);
     let write = |_| tokio::spawn(Arc::clone(&load).write(sessions.clone(), started_at, pause));
     let writers: Vec<_> = (0..WRITERS).map(write).collect();
-    let note = |event: String| {
+    let log_progress = |event: String| {
         let (seconds, megabytes) = (started_at.elapsed().as_secs(), load.bytes() / 1_000_000);
-        let peak = nodes.peaks.lock().unwrap().values().max().copied();
+        let peak = nodes
+            .peak_kib_by_node
+            .lock()
+            .unwrap()
+            .values()
+            .max()
+            .copied();
         let peak = peak.unwrap_or_default() >> 10;
         println!("{seconds:5} s {megabytes:6} MB, peak {peak:3} MiB  {event}");
     };
 
     let scenario = async {
-        note(format!("seed {seed}"));
-        while load.bytes() < replace_at {
+        log_progress(format!("seed {seed}"));
+        while load.bytes() < replace_at_bytes {
             assert!(!writers.iter().any(|writer| writer.is_finished()));
             sleep(Duration::from_millis(100)).await;
         }
-        note(format!("node {lost} is replaced by the blank node {blank}"));
-        nodes.kill(lost);
-        fs::remove_dir_all(cluster.data(lost)).unwrap();
-        fs::remove_file(database(lost)).unwrap();
-        let removed = until_known(TIMEOUT, |within| operator.remove(lost, within));
-        removed.await.unwrap();
-        let caught_up = nodes.start(blank, &["join", "4", &blank_address]).await;
-        note(format!("node {blank} has caught up in {caught_up:.1?}"));
+        log_progress(format!(
+            "node {lost_node} is replaced by the blank node {blank_node}"
+        ));
+        nodes.kill(lost_node);
+        fs::remove_dir_all(cluster.data(lost_node)).unwrap();
+        fs::remove_file(database_file(lost_node)).unwrap();
+        let removal = until_known(TIMEOUT, |remaining| operator.remove(lost_node, remaining));
+        removal.await.unwrap();
+        let catch_up_time = nodes
+            .start(blank_node, &["join", "4", &blank_address])
+            .await;
+        log_progress(format!(
+            "node {blank_node} has caught up in {catch_up_time:.1?}"
+        ));
 
-        let mut restarts = Vec::new();
+        let mut restart_times = Vec::new();
         loop {
             // The last restart happens at the full size.
-            let is_last = restarts.len() + 1 >= kills_min
-                && load.bytes() >= size
+            let is_last = restart_times.len() + 1 >= kills_min
+                && load.bytes() >= target_bytes
                 && started_at.elapsed() >= duration;
-            let draw = random(seed, restarts.len() as u64);
+            let draw = random(seed, restart_times.len() as u64);
             sleep((duration / 30).mul_f64((draw % 1_000) as f64 / 1_000.0)).await;
-            let node = [first, second, blank][(draw / 1_000 % 3) as usize];
+            let node = [node_1, node_2, blank_node][(draw / 1_000 % 3) as usize];
             nodes.kill(node);
-            let restart = nodes.run(node).await;
-            note(format!("node {node} serves {restart:.2?} after SIGKILL"));
-            restarts.push(restart);
+            let restart_time = nodes.run(node).await;
+            log_progress(format!(
+                "node {node} serves {restart_time:.2?} after SIGKILL"
+            ));
+            restart_times.push(restart_time);
             if is_last {
                 break;
             }
@@ -242,21 +256,21 @@ async fn a_large_database_needs_little_memory_and_survives_kills() {
         for writer in writers {
             writer.await.unwrap();
         }
-        note("the clients have stopped".into());
+        log_progress("the clients have stopped".into());
         let report = operator.compare_checksums(TIMEOUT).await.unwrap();
-        note("the checksums are computed".into());
-        (restarts, report)
+        log_progress("the checksums are computed".into());
+        (restart_times, report)
     };
     let sampler = async {
         for sample in 1_u64.. {
             nodes.sample_memory();
             sleep(Duration::from_millis(100)).await;
             if sample % 300 == 0 {
-                note(String::new());
+                log_progress(String::new());
             }
         }
     };
-    let (mut restarts, report) = tokio::select! {
+    let (mut restart_times, report) = tokio::select! {
         outcome = scenario => outcome,
         () = sampler => unreachable!(),
     };
@@ -265,26 +279,35 @@ async fn a_large_database_needs_little_memory_and_survives_kills() {
     let rows = sessions.call("SELECT max(rowid) FROM documents").await;
     let rows = rows.unwrap();
     let rows: u64 = str::from_utf8(&rows[1..]).unwrap().trim().parse().unwrap();
-    let [acknowledged, attempted] =
-        [&load.acknowledged, &load.begun].map(|count| count.load(SeqCst) * ROWS_PER_COMMAND);
-    let file_bytes = fs::metadata(database(blank)).unwrap().len();
-    let peaks = nodes.peaks.lock().unwrap().clone();
-    let last = *restarts.last().unwrap();
-    restarts.sort();
-    let (median, slowest) = (restarts[restarts.len() / 2], restarts[restarts.len() - 1]);
-    println!("database: {file_bytes} bytes, {rows} rows, {acknowledged} acknowledged");
-    for (node, peak) in &peaks {
+    let [acknowledged_rows, attempted_rows] = [&load.acknowledged, &load.started_commands]
+        .map(|count| count.load(SeqCst) * ROWS_PER_COMMAND);
+    let file_bytes = fs::metadata(database_file(blank_node)).unwrap().len();
+    let peak_kib_by_node = nodes.peak_kib_by_node.lock().unwrap().clone();
+    let last_restart_time = *restart_times.last().unwrap();
+    restart_times.sort();
+    let (median, slowest) = (
+        restart_times[restart_times.len() / 2],
+        restart_times[restart_times.len() - 1],
+    );
+    println!("database: {file_bytes} bytes, {rows} rows, {acknowledged_rows} acknowledged");
+    for (node, peak) in &peak_kib_by_node {
         println!("node {node}: peak resident memory {} MiB", peak >> 10);
     }
-    let kills = restarts.len();
-    println!("{kills} restarts: median {median:.2?}, slowest {slowest:.2?}, last {last:.2?}");
+    let kill_count = restart_times.len();
+    println!(
+        "{kill_count} restarts: median {median:.2?}, slowest {slowest:.2?}, last {last_restart_time:.2?}"
+    );
     println!("{report}");
 
     assert!(report.all_agree() && report.replicas.len() == 3);
-    let is_complete = (acknowledged..=attempted).contains(&rows);
+    let is_complete = (acknowledged_rows..=attempted_rows).contains(&rows);
     assert!(is_complete, "rows were lost or duplicated");
-    assert!(acknowledged * ROW_BYTES >= size);
-    assert_eq!(peaks.len(), 4, "every node was sampled");
-    assert!(peaks.values().all(|peak| *peak < MEMORY_MAX_MIB << 10));
+    assert!(acknowledged_rows * ROW_BYTES >= target_bytes);
+    assert_eq!(peak_kib_by_node.len(), 4, "every node was sampled");
+    assert!(
+        peak_kib_by_node
+            .values()
+            .all(|peak| *peak < MEMORY_MAX_MIB << 10)
+    );
     assert!(slowest <= RESTART_MAX, "a restart took {slowest:?}");
 }

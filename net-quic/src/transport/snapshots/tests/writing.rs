@@ -36,7 +36,7 @@ async fn no_snapshot_is_written_after_its_replica_stops() {
         started_rx.recv().await.unwrap();
     }
     let (group_1, group_5) = (GroupId(1), GroupId(5));
-    let (drop_guard, dropped) = oneshot::channel::<()>();
+    let (drop_guard, dropped_rx) = oneshot::channel::<()>();
     let make_chunk = move || {
         drop(drop_guard);
         Bytes::new()
@@ -47,10 +47,10 @@ async fn no_snapshot_is_written_after_its_replica_stops() {
     for group in [group_1, group_5] {
         endpoint.unregister_group(group);
     }
-    let first = writers.remove(0);
-    let writes_finished = tokio::spawn(blocking(move || first.wait_until_written()));
+    let first_writer = writers.remove(0);
+    let writes_finished = tokio::spawn(blocking(move || first_writer.wait_until_written()));
     release_senders.clear();
-    dropped.await.unwrap_err();
+    dropped_rx.await.unwrap_err();
     // A backup that is waiting for this snapshot is notified of the failure.
     snapshot_saves.changed().await.unwrap();
     assert!(snapshot_saves.borrow().is_some());
@@ -96,11 +96,11 @@ async fn applications_that_hang_in_their_snapshots_do_not_stop_those_of_other_gr
     let dir = dir.path();
     for are_replicas_stopped in [true, false] {
         let endpoint = endpoint(&authority, 1, Limits::default());
-        let _blocked = start_hung_snapshots(&endpoint, dir).await;
-        let other = group_transfers_in(GroupId(9), &dir.join("other"), &endpoint);
-        let mut snapshot_saves = other.last_save_error.subscribe();
+        let _release_senders = start_hung_snapshots(&endpoint, dir).await;
+        let other_transfers = group_transfers_in(GroupId(9), &dir.join("other"), &endpoint);
+        let mut snapshot_saves = other_transfers.last_save_error.subscribe();
         let chunks = Chunks::new(std::iter::once(Bytes::from_static(b"state")));
-        SnapshotKeeperAdapter(Arc::clone(&other)).keep(manifest(), chunks);
+        SnapshotKeeperAdapter(Arc::clone(&other_transfers)).keep(manifest(), chunks);
         if are_replicas_stopped {
             (1..=CONCURRENT_SNAPSHOTS_MAX as u32)
                 .for_each(|group| endpoint.unregister_group(GroupId(group)));
@@ -110,7 +110,7 @@ async fn applications_that_hang_in_their_snapshots_do_not_stop_those_of_other_gr
         }
         snapshot_saves.changed().await.unwrap();
         assert_eq!(*snapshot_saves.borrow(), None);
-        assert_eq!(other.status().kept, 1);
+        assert_eq!(other_transfers.status().kept, 1);
         std::fs::remove_dir_all(dir.join("other")).unwrap();
     }
 }
@@ -119,12 +119,12 @@ async fn applications_that_hang_in_their_snapshots_do_not_stop_those_of_other_gr
 #[tokio::test(start_paused = true)]
 async fn a_slow_first_chunk_is_not_reported_as_a_stall() {
     // The sessions come before the state.
-    let count = AtomicU64::new(1);
-    let mut hang_detector = std::pin::pin!(keeper::wait_for_stall(&count));
+    let chunk_count = AtomicU64::new(1);
+    let mut hang_detector = std::pin::pin!(keeper::wait_for_stall(&chunk_count));
     let copy_time = keeper::FIRST_CHUNK_TIMEOUT - Duration::from_secs(1);
     assert!(timeout(copy_time, &mut hang_detector).await.is_err());
     // The application hangs after its first chunk.
-    count.store(2, Relaxed);
+    chunk_count.store(2, Relaxed);
     assert!(hang_detector.await < copy_time);
 }
 
@@ -162,7 +162,7 @@ async fn a_late_writer_does_not_touch_the_file_of_the_next_incarnation() {
         started_rx.recv().await.unwrap();
         incarnations.push((transfers, release_tx));
     }
-    let complete_files = || {
+    let count_complete_files = || {
         let mut names = file_names(dir);
         names.retain(|name| name.ends_with(".snapshot"));
         names.len()
@@ -174,7 +174,7 @@ async fn a_late_writer_does_not_touch_the_file_of_the_next_incarnation() {
         drop(release_tx);
         let writer = Arc::clone(&transfers);
         blocking(move || writer.wait_until_written()).await;
-        assert_eq!(complete_files(), index);
+        assert_eq!(count_complete_files(), index);
     }
     let store = SnapshotStore::open(Arc::new(RealFileSystem), dir, CLUSTER).unwrap();
     assert_eq!((store.manifests().len(), store.damage().len()), (1, 0));
@@ -196,8 +196,8 @@ fn no_snapshot_is_deleted_after_its_replica_stops() {
             SnapshotKeeperAdapter(Arc::clone(&transfers)),
             transfers.last_save_error.subscribe(),
         );
-        for number in 1..=3 {
-            let (id, index) = (SnapshotId(number.into()), Index(number));
+        for snapshot_number in 1..=3 {
+            let (id, index) = (SnapshotId(snapshot_number.into()), Index(snapshot_number));
             let chunks = Chunks::new(std::iter::empty());
             keeper.keep(
                 Manifest {
@@ -209,8 +209,8 @@ fn no_snapshot_is_deleted_after_its_replica_stops() {
             );
             snapshot_saves.changed().await.unwrap();
         }
-        let files_after_checkpoint = async |number| {
-            keeper.rests_on(SnapshotId(number));
+        let files_after_checkpoint = async |snapshot_number| {
+            keeper.rests_on(SnapshotId(snapshot_number));
             tokio::task::spawn_blocking(|| ()).await.unwrap();
             file_names(dir).len()
         };

@@ -14,8 +14,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 const COMMANDS: usize = 200;
 /// Low, so that generated loops end on both sides of the limit.
-const STEPS: u64 = 20_000;
-const HEAP_LIMIT: usize = 8 << 20;
+const COMMAND_STEPS_MAX: u64 = 20_000;
+const HEAP_BYTES_MAX: usize = 8 << 20;
 
 /// In a template, `$t` is a table, `$n` a small number, `$v` a value and `$c` a conflict clause.
 const SCHEMA: &[&str] = &[
@@ -28,7 +28,7 @@ const SCHEMA: &[&str] = &[
     "CREATE VIRTUAL TABLE g USING fts4 (content='d')",
     "CREATE VIEW h AS SELECT k, v FROM $t",
 ];
-const ROWS: &[&str] = &[
+const ROW_STATEMENTS: &[&str] = &[
     "INSERT $c INTO $t (k, v) VALUES ($n, $v)",
     "INSERT $c INTO $t (k, v) VALUES ($n, $v), ($n$n, $v)",
     "INSERT $c INTO $t (k, v) VALUES ($n$n, $v); SELECT last_insert_rowid(), changes()",
@@ -38,7 +38,7 @@ const ROWS: &[&str] = &[
     "DELETE FROM $t WHERE k = $n",
     "SELECT k FROM $t WHERE k > $n AND v > $n LIMIT 3",
 ];
-const OTHER: &[&str] = &[
+const OTHER_STATEMENTS: &[&str] = &[
     "DROP TABLE $t",
     "DROP VIEW h",
     "ALTER TABLE $t ADD w$n DEFAULT $n",
@@ -111,25 +111,25 @@ impl Random {
     }
 
     fn expand(&mut self, template: &str) -> String {
-        let Some((before, after)) = template.split_once('$') else {
+        let Some((prefix, rest)) = template.split_once('$') else {
             return template.into();
         };
-        let filled = match &after[..1] {
+        let substitution = match &rest[..1] {
             "t" => self.pick(&["a", "b", "b", "c", "d", "d", "e", "e", "f", "g", "h"]),
             "c" => self.pick(&["", "OR IGNORE", "OR REPLACE", "OR FAIL", "OR ROLLBACK"]),
             "v" if self.below(10) == 0 => self.pick(LOCAL_VALUES),
             "v" => self.pick(VALUES),
             _ => self.below(10).to_string(),
         };
-        format!("{before}{filled}{}", self.expand(&after[1..]))
+        format!("{prefix}{substitution}{}", self.expand(&rest[1..]))
     }
 
     fn command(&mut self) -> String {
-        let count = 1 + self.below(3) / 2;
-        let statements = (0..count).map(|_| match self.below(20) {
+        let statement_count = 1 + self.below(3) / 2;
+        let statements = (0..statement_count).map(|_| match self.below(20) {
             0 => self.pick(SCHEMA),
-            1..6 => self.pick(OTHER),
-            _ => self.pick(ROWS),
+            1..6 => self.pick(OTHER_STATEMENTS),
+            _ => self.pick(ROW_STATEMENTS),
         });
         statements.collect::<Vec<_>>().join("; ")
     }
@@ -137,7 +137,7 @@ impl Random {
 
 fn open(directory: &Directory) -> Database {
     let mut database = directory.open();
-    database.command_steps = STEPS;
+    database.command_steps = COMMAND_STEPS_MAX;
     database
 }
 
@@ -145,8 +145,8 @@ fn open(directory: &Directory) -> Database {
 fn contents(database: &Database) -> Vec<Vec<Value>> {
     let select = |sql: &str| -> Vec<Vec<Value>> {
         let mut statement = database.writer.connection.prepare(sql).unwrap();
-        let columns = statement.column_count();
-        let rows = statement.query_map([], |row| (0..columns).map(|i| row.get(i)).collect());
+        let column_count = statement.column_count();
+        let rows = statement.query_map([], |row| (0..column_count).map(|i| row.get(i)).collect());
         rows.unwrap().map(Result::unwrap).collect()
     };
     let mut contents = select("SELECT rowid, name, sql FROM sqlite_schema");
@@ -168,14 +168,17 @@ fn contents(database: &Database) -> Vec<Vec<Value>> {
 /// Runs `work` with at most about 1 MiB of SQLite's heap free. Returns `None` if the node stops.
 fn with_little_memory<T>(random: &mut Random, work: impl FnOnce() -> T) -> Option<T> {
     const BLOCK: [u8; 2048] = [0; 2048];
-    let (connection, blocks) = (
+    let (connection, block_count) = (
         Connection::open_in_memory().unwrap(),
-        HEAP_LIMIT / BLOCK.len(),
+        HEAP_BYTES_MAX / BLOCK.len(),
     );
     // SQLite copies each parameter to its heap.
-    let mut ballast = connection.prepare(&format!("SELECT ?{blocks}")).unwrap();
-    let full = (1..=blocks).find(|block| ballast.raw_bind_parameter(*block, BLOCK).is_err());
-    assert!(full.is_some(), "the heap has no limit");
+    let mut ballast = connection
+        .prepare(&format!("SELECT ?{block_count}"))
+        .unwrap();
+    let first_failed_block =
+        (1..=block_count).find(|block| ballast.raw_bind_parameter(*block, BLOCK).is_err());
+    assert!(first_failed_block.is_some(), "the heap has no limit");
     let max_blocks = 16 << random.below(6);
     for block in 1..=random.below(max_blocks) {
         ballast.raw_bind_parameter(block, Null).unwrap();
@@ -193,61 +196,67 @@ fn check(seed: u64, is_short_of_memory: bool) {
         response::decode(&database.apply(Index(position + 1), command))
     };
     let directories = [Directory::new(), Directory::new()];
-    let [mut steady, mut restarting] = directories.each_ref().map(open);
-    steady.set_owner("a");
-    restarting.set_owner(&"b".repeat(5_000));
+    let [mut steady_replica, mut restarting_replica] = directories.each_ref().map(open);
+    steady_replica.set_owner("a");
+    restarting_replica.set_owner(&"b".repeat(5_000));
 
     let mut expected = Vec::new();
     for _ in &log {
-        expected.push(apply(&mut steady));
+        expected.push(apply(&mut steady_replica));
         if random.below(20) == 0 {
-            steady.end_batch();
+            steady_replica.end_batch();
         }
     }
-    let accepted = expected.iter().flatten().count();
+    let accepted_count = expected.iter().flatten().count();
     assert!(
-        accepted > COMMANDS / 5,
-        "seed {seed}: only {accepted} commands succeed"
+        accepted_count > COMMANDS / 5,
+        "seed {seed}: only {accepted_count} commands succeed"
     );
 
-    let (mut stopped, mut survived) = (0, 0);
-    while let Some(command) = log.get(restarting.applied().0 as usize) {
-        let expected = &expected[restarting.applied().0 as usize];
+    let (mut stop_count, mut survival_count) = (0, 0);
+    while let Some(command) = log.get(restarting_replica.applied().0 as usize) {
+        let expected = &expected[restarting_replica.applied().0 as usize];
         let response = match is_short_of_memory && random.below(4) > 0 {
-            true => with_little_memory(&mut random, || apply(&mut restarting))
-                .inspect(|_| survived += 1),
-            false => Some(apply(&mut restarting)),
+            true => with_little_memory(&mut random, || apply(&mut restarting_replica))
+                .inspect(|_| survival_count += 1),
+            false => Some(apply(&mut restarting_replica)),
         };
         let Some(response) = response else {
-            stopped += 1;
-            drop(restarting);
-            restarting = open(&directories[1]);
+            stop_count += 1;
+            drop(restarting_replica);
+            restarting_replica = open(&directories[1]);
             continue;
         };
         assert_eq!(&response, expected, "seed {seed}: {command}");
         if random.below(2) == 0 {
-            restarting.end_batch();
+            restarting_replica.end_batch();
             if random.below(30) == 0 {
-                restarting.restore(restarting.snapshot()).unwrap();
+                restarting_replica
+                    .restore(restarting_replica.snapshot())
+                    .unwrap();
             }
         }
         // Without `end_batch`, this is a crash that loses the open batch.
         if random.below(5) == 0 {
-            drop(restarting);
-            restarting = open(&directories[1]);
+            drop(restarting_replica);
+            restarting_replica = open(&directories[1]);
         }
     }
     assert_eq!(
-        stopped > 10 && survived > 10,
+        stop_count > 10 && survival_count > 10,
         is_short_of_memory,
-        "seed {seed}: {stopped}, {survived}"
+        "seed {seed}: {stop_count}, {survival_count}"
     );
-    assert_eq!(contents(&restarting), contents(&steady), "seed {seed}");
-    steady.end_batch();
-    restarting.end_batch();
     assert_eq!(
-        checksum_of(&restarting),
-        checksum_of(&steady),
+        contents(&restarting_replica),
+        contents(&steady_replica),
+        "seed {seed}"
+    );
+    steady_replica.end_batch();
+    restarting_replica.end_batch();
+    assert_eq!(
+        checksum_of(&restarting_replica),
+        checksum_of(&steady_replica),
         "seed {seed}"
     );
 }
@@ -264,5 +273,7 @@ fn a_replica_that_restarts_agrees_with_one_that_does_not() {
 
 #[test]
 fn a_replica_that_is_short_of_memory_agrees_or_stops() {
-    with_heap_limit(HEAP_LIMIT, || seeds().for_each(|seed| check(seed, true)));
+    with_heap_limit(HEAP_BYTES_MAX, || {
+        seeds().for_each(|seed| check(seed, true))
+    });
 }

@@ -39,18 +39,21 @@ fn statements_that_would_take_gigabytes_are_rejected() {
         let directory = Directory::new();
         let database = &mut directory.open();
         accept(database, "CREATE TABLE t (x)", "");
-        let endless = |first, next, result| {
+        let endless_select = |first, next, result| {
             format!(
                 "WITH r (s) AS (SELECT {first} UNION ALL SELECT {next} FROM r) SELECT {result} FROM r"
             )
         };
-        let wide: Vec<_> = (0..120).map(|number| format!("s || {number}")).collect();
-        let wide = format!("length(max({}))", wide.join(","));
+        let wide_expression: Vec<_> = (0..120).map(|number| format!("s || {number}")).collect();
+        let wide_expression = format!("length(max({}))", wide_expression.join(","));
         for (select, reason) in [
-            (endless("'x'", "s || s", "typeof(s)"), "a value has more"),
-            (endless("'x'", "s || s", &wide), "256 MiB"),
             (
-                endless("hex(zeroblob(30000))", "s", "json_group_array(s)"),
+                endless_select("'x'", "s || s", "typeof(s)"),
+                "a value has more",
+            ),
+            (endless_select("'x'", "s || s", &wide_expression), "256 MiB"),
+            (
+                endless_select("hex(zeroblob(30000))", "s", "json_group_array(s)"),
                 "a value has more",
             ),
             (
@@ -87,8 +90,8 @@ fn a_long_value_of_an_earlier_release_can_be_read_and_deleted() {
     let database = &mut directory.open();
     accept(database, "CREATE TABLE t (x)", "");
     database.end_batch();
-    let unrestricted = &database.writer.connection;
-    unrestricted
+    let unrestricted_connection = &database.writer.connection;
+    unrestricted_connection
         .execute_batch("INSERT INTO t VALUES (CAST(zeroblob(17000000) || 'end' AS BLOB))")
         .unwrap();
     accept(database, "SELECT CAST(substr(x, -3) AS TEXT) FROM t", "end");
@@ -99,11 +102,12 @@ fn a_long_value_of_an_earlier_release_can_be_read_and_deleted() {
 #[test]
 fn replaced_functions_return_what_the_originals_do() {
     let directory = Directory::new();
-    let (database, original) = (&mut directory.open(), Connection::open_in_memory().unwrap());
-    let table = r#"CREATE TABLE t (k, v);
+    let (database, plain_connection) =
+        (&mut directory.open(), Connection::open_in_memory().unwrap());
+    let create_table_sql = r#"CREATE TABLE t (k, v);
         INSERT INTO t VALUES ('a"', 1), (2, 0.1), ('c', NULL), ('d', '[1,"é"]')"#;
-    original.execute_batch(table).unwrap();
-    accept(database, table, "");
+    plain_connection.execute_batch(create_table_sql).unwrap();
+    accept(database, create_table_sql, "");
     for expression in [
         "json_group_array(v)",
         "json_group_array(json(v))",
@@ -121,7 +125,9 @@ fn replaced_functions_return_what_the_originals_do() {
         "length(printf('%*d', 100000, 1))",
     ] {
         let sql = format!("SELECT group_concat(quote(x)) FROM (SELECT {expression} AS x FROM t)");
-        let expected: String = original.query_row(&sql, [], |row| row.get(0)).unwrap();
+        let expected: String = plain_connection
+            .query_row(&sql, [], |row| row.get(0))
+            .unwrap();
         accept(database, &sql, &expected);
     }
 }
@@ -143,10 +149,11 @@ fn no_object_of_a_client_changes_the_queries_of_the_replica() {
             "",
         );
     }
-    let tables = "CREATE TABLE Parent (x PRIMARY KEY, _rowid_); INSERT INTO parent VALUES ('{', 1);
+    let create_tables_sql =
+        "CREATE TABLE Parent (x PRIMARY KEY, _rowid_); INSERT INTO parent VALUES ('{', 1);
         CREATE TABLE \"it's\" (x REFERENCES Parent DEFERRABLE INITIALLY DEFERRED);
         CREATE TABLE copy AS SELECT x FROM parent";
-    accept(&mut database, tables, "");
+    accept(&mut database, create_tables_sql, "");
     accept(&mut database, "ALTER TABLE copy ADD fails AS (json(x))", "");
     reject(
         &mut database,
@@ -174,11 +181,11 @@ fn a_trial_limits_growth_and_changes_nothing() {
         let database = &mut directory.open();
         accept(database, "CREATE TABLE t (x); INSERT INTO t VALUES (1)", "");
         database.end_batch();
-        let before = checksum_of(database);
+        let checksum_before = checksum_of(database);
         let insert = b"INSERT INTO t VALUES (zeroblob(500000))";
         assert!(try_text(&database.file, insert, 1 << 20).is_ok());
         assert!(try_text(&database.file, insert, 100 << 10).is_err());
         assert!(try_text(&database.file, b"DELETE FROM t", 0).is_ok());
-        assert_eq!(checksum_of(database), before);
+        assert_eq!(checksum_of(database), checksum_before);
     });
 }

@@ -31,8 +31,8 @@ impl Directory {
 }
 
 fn apply(database: &mut Database, text: &str) -> Result<String, String> {
-    let next = Index(database.applied().0 + 1);
-    let response = database.apply(next, text.as_bytes());
+    let next_index = Index(database.applied().0 + 1);
+    let response = database.apply(next_index, text.as_bytes());
     database.end_batch();
     rows(&response)
 }
@@ -67,8 +67,8 @@ fn full_disk_stops_the_node_instead_of_rejecting_the_command() {
     apply(&mut database, "CREATE TABLE t (x)").unwrap();
     database.max_pages = Some(12);
     let insert = "INSERT INTO t VALUES (zeroblob(1000000))";
-    let applied = catch_unwind(AssertUnwindSafe(|| apply(&mut database, insert)));
-    assert!(applied.is_err(), "{applied:?}");
+    let apply_result = catch_unwind(AssertUnwindSafe(|| apply(&mut database, insert)));
+    assert!(apply_result.is_err(), "{apply_result:?}");
     drop(database);
 
     let mut database = directory.open();
@@ -89,8 +89,8 @@ fn failed_copy_leaves_no_files() {
     // An operator starts the same node twice.
     let copy = directory.0.path().join("sqlite.restored");
     fs::write(&copy, "half").unwrap();
-    let twice = Database::open(&directory.0.path().join("sqlite"));
-    assert!(twice.is_err_and(|error| error.to_string().contains("another process")));
+    let second_open_result = Database::open(&directory.0.path().join("sqlite"));
+    assert!(second_open_result.is_err_and(|error| error.to_string().contains("another process")));
     fs::remove_file(copy).unwrap();
 
     // SQLite cannot copy a database while the same connection is writing.
@@ -100,8 +100,8 @@ fn failed_copy_leaves_no_files() {
         .connection
         .execute_batch("BEGIN IMMEDIATE")
         .unwrap();
-    let copied = Backup::copy(&database.writer.connection, &database.file);
-    assert!(copied.is_err());
+    let copy_result = Backup::copy(&database.writer.connection, &database.file);
+    assert!(copy_result.is_err());
     assert_eq!(directory.copies(), [""; 0]);
     database
         .writer
@@ -112,20 +112,29 @@ fn failed_copy_leaves_no_files() {
     let chunks = ["half".into()].into_iter().chain(std::iter::from_fn(|| {
         panic!("the snapshot cannot be read any more")
     }));
-    let restored = catch_unwind(AssertUnwindSafe(|| database.restore(chunks)));
-    assert!(restored.is_err());
+    let restore_result = catch_unwind(AssertUnwindSafe(|| database.restore(chunks)));
+    assert!(restore_result.is_err());
     assert_eq!(directory.copies(), [""; 0]);
-    let other = database.restore(["no database".into()].into_iter());
-    assert_eq!(other, Err("the snapshot is not a SQLite database"));
+    let garbage_restore_result = database.restore(["no database".into()].into_iter());
+    assert_eq!(
+        garbage_restore_result,
+        Err("the snapshot is not a SQLite database")
+    );
 
-    let empty = database.restore(std::iter::empty());
-    assert_eq!(empty, Err("the snapshot lacks the table replica_applied"));
+    let empty_restore_result = database.restore(std::iter::empty());
+    assert_eq!(
+        empty_restore_result,
+        Err("the snapshot lacks the table replica_applied")
+    );
 
-    let other = Directory::new();
-    let mut copy = other.open();
+    let other_directory = Directory::new();
+    let mut copy = other_directory.open();
     copy.restore(database.snapshot()).unwrap();
     assert_eq!(copy.applied(), Index(1));
-    assert_eq!((directory.copies(), other.copies()), (vec![], vec![]));
+    assert_eq!(
+        (directory.copies(), other_directory.copies()),
+        (vec![], vec![])
+    );
 }
 
 #[test]
@@ -145,12 +154,12 @@ fn command_with_too_many_rows_is_rejected_without_effect() {
 fn deterministic_error_is_a_rejection() {
     let directory = Directory::new();
     let mut database = directory.open();
-    let tables = "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT); CREATE TABLE c (x); \
+    let create_tables_sql = "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT); CREATE TABLE c (x); \
                   CREATE VIRTUAL TABLE words USING fts4 (x, content='c'); \
                   INSERT INTO c VALUES ('never indexed'); INSERT INTO t VALUES (9223372036854775806); \
                   CREATE TABLE people (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT UNIQUE); \
                   INSERT INTO people (name) VALUES ('Ada')";
-    assert_eq!(apply(&mut database, tables), Ok(String::new()));
+    assert_eq!(apply(&mut database, create_tables_sql), Ok(String::new()));
     for (text, expected) in [
         // For these, SQLite returns the error codes of a corrupt file and of a full disk.
         (
@@ -198,7 +207,7 @@ fn deterministic_error_is_a_rejection() {
 fn table_without_a_free_rowid_rejects_rows_until_its_counter_is_deleted() {
     let directory = Directory::new();
     let mut database = directory.open();
-    let bob = "INSERT INTO people (name) VALUES ('Bob')";
+    let insert_bob = "INSERT INTO people (name) VALUES ('Bob')";
     for (text, must_fail) in [
         (
             "CREATE TABLE people (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT UNIQUE); \
@@ -209,9 +218,9 @@ fn table_without_a_free_rowid_rejects_rows_until_its_counter_is_deleted() {
             "INSERT OR IGNORE INTO people VALUES (9223372036854775807, 'Ada')",
             false,
         ),
-        (bob, true),
+        (insert_bob, true),
         ("DELETE FROM sqlite_sequence WHERE name = 'people'", false),
-        (bob, false),
+        (insert_bob, false),
     ] {
         match apply(&mut database, text) {
             Ok(_) => assert!(!must_fail, "{text}"),
@@ -221,8 +230,8 @@ fn table_without_a_free_rowid_rejects_rows_until_its_counter_is_deleted() {
             ),
         }
     }
-    let people = database.read(Index(5), b"SELECT id, name FROM people ORDER BY id");
-    assert_eq!(rows(&people), Ok("1\tAda\n2\tBob".into()));
+    let response = database.read(Index(5), b"SELECT id, name FROM people ORDER BY id");
+    assert_eq!(rows(&response), Ok("1\tAda\n2\tBob".into()));
 }
 
 /// Every node classifies every call, on a thread with a stack of this size.
@@ -233,12 +242,12 @@ fn a_text_with_many_statements_fits_on_the_stack() {
     apply(&mut database, "CREATE TABLE t (x)").unwrap();
     let is_read = move || {
         let text = "INSERT INTO t VALUES(1);".repeat(40_000);
-        let reads = [
+        let texts = [
             "SELECT x FROM t;",
             "SELECT x FROM t; SELECT x FROM t",
             &text,
         ];
-        reads.map(|text| database.is_read(text.as_bytes()))
+        texts.map(|text| database.is_read(text.as_bytes()))
     };
     let thread = std::thread::Builder::new().stack_size(2 << 20);
     let is_read = thread.spawn(is_read).unwrap().join().unwrap();
@@ -250,19 +259,19 @@ fn a_text_with_many_statements_fits_on_the_stack() {
 fn restarted_node_responds_like_the_others() {
     let directories = [Directory::new(), Directory::new()];
     let mut nodes = directories.each_ref().map(Directory::open);
-    let first = "CREATE TABLE notes (text); CREATE VIRTUAL TABLE words USING fts5 (text); \
+    let first_command = "CREATE TABLE notes (text); CREATE VIRTUAL TABLE words USING fts5 (text); \
                  CREATE TRIGGER indexed AFTER INSERT ON notes BEGIN INSERT INTO words VALUES (new.text); END; \
                  INSERT INTO notes VALUES ('first word')";
     for node in &mut nodes {
-        assert_eq!(apply(node, first), Ok(String::new()));
+        assert_eq!(apply(node, first_command), Ok(String::new()));
     }
-    let [running, restarted] = nodes;
-    drop(restarted);
-    for mut node in [running, directories[1].open()] {
-        let second = "INSERT INTO notes VALUES ('second word')";
-        assert_eq!(apply(&mut node, second), Ok(String::new()));
-        let matches = node.read(Index(2), b"SELECT text FROM words WHERE words MATCH 'word'");
-        assert_eq!(rows(&matches), Ok("first word\nsecond word".into()));
+    let [running_node, restarted_node] = nodes;
+    drop(restarted_node);
+    for mut node in [running_node, directories[1].open()] {
+        let second_command = "INSERT INTO notes VALUES ('second word')";
+        assert_eq!(apply(&mut node, second_command), Ok(String::new()));
+        let response = node.read(Index(2), b"SELECT text FROM words WHERE words MATCH 'word'");
+        assert_eq!(rows(&response), Ok("first word\nsecond word".into()));
         // If a client ran this pragma, its result would differ between nodes.
         for text in [
             "DELETE FROM notes; PRAGMA main.data_version",
@@ -284,14 +293,14 @@ fn a_trigger_can_be_dropped_right_after_its_creation() {
     let database = &mut directory.open();
     accept(database, "CREATE TABLE t (x)", "");
     accept(database, "SELECT count(*) FROM t", "0");
-    let triggers = "SELECT count(*) FROM sqlite_schema WHERE type = 'trigger'";
+    let count_triggers_sql = "SELECT count(*) FROM sqlite_schema WHERE type = 'trigger'";
     accept(
         database,
         "CREATE TRIGGER a AFTER INSERT ON t BEGIN SELECT 1; END",
         "",
     );
     accept(database, "DROP TRIGGER IF EXISTS a", "");
-    accept(database, triggers, "0");
+    accept(database, count_triggers_sql, "0");
 }
 
 /// `dump.sql` is the output of `.dump` in the `sqlite3` shell, version 3.40.1.
@@ -308,8 +317,8 @@ fn a_dump_loads_completely_or_not_at_all() {
         "module dbstat",
     );
     // Newer shells add this statement.
-    let sequence = "CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq); ANALYZE";
-    accept(database, &dump.replace("ANALYZE", sequence), "");
+    let create_sequence_sql = "CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq); ANALYZE";
+    accept(database, &dump.replace("ANALYZE", create_sequence_sql), "");
     accept(database, "SELECT * FROM names", "Ada; it's\nme");
     accept(
         database,
@@ -530,22 +539,26 @@ fn a_runaway_statement_is_stopped() {
     let database = &mut directory.open();
     database.command_steps = 100_000;
     accept(database, "CREATE TABLE t (x)", "");
-    let endless = |next| {
+    let endless_select = |next| {
         format!("WITH n (x) AS (SELECT 1 UNION ALL SELECT {next} FROM n) SELECT count(x) FROM n")
     };
     reject(
         database,
-        &format!("SELECT 1; {}", endless("x")),
+        &format!("SELECT 1; {}", endless_select("x")),
         "took longer",
     );
     reject(
         database,
-        &format!("INSERT INTO t {}", endless("x")),
+        &format!("INSERT INTO t {}", endless_select("x")),
         "100000 steps",
     );
     // Larger values get fewer steps.
-    let growing = endless("x || hex(zeroblob(500))");
-    reject(database, &format!("INSERT INTO t {growing}"), "500 steps");
+    let growing_select = endless_select("x || hex(zeroblob(500))");
+    reject(
+        database,
+        &format!("INSERT INTO t {growing_select}"),
+        "500 steps",
+    );
     accept(
         database,
         "INSERT INTO t VALUES (1); SELECT count(*) FROM t",
@@ -593,26 +606,29 @@ fn a_failed_command_does_not_affect_its_batch() {
 #[test]
 fn the_owner_is_hidden_and_survives_a_restore() {
     let directories = [Directory::new(), Directory::new()];
-    let [mut a, mut b] = directories.each_ref().map(Directory::open);
+    let [mut database_a, mut database_b] = directories.each_ref().map(Directory::open);
     let owner = |database: &Database| database.on_disk().unwrap().owner;
-    assert_eq!(owner(&a), None);
-    a.set_owner("a");
-    b.set_owner("b");
+    assert_eq!(owner(&database_a), None);
+    database_a.set_owner("a");
+    database_b.set_owner("b");
     assert_eq!(
-        (a.applied(), a.applied_result(Index::ZERO)),
+        (database_a.applied(), database_a.applied_result(Index::ZERO)),
         (Index::ZERO, None)
     );
-    accept(&mut a, "CREATE TABLE t (x)", "");
+    accept(&mut database_a, "CREATE TABLE t (x)", "");
     // SQLite does not ask the authorizer about the columns in USING.
     let join =
         "INSERT INTO t SELECT 1 FROM (SELECT x'61' AS answer) JOIN replica_applied USING (answer)";
-    let _ = send(&mut a, join);
-    accept(&mut a, "SELECT count(*) FROM t", "0");
-    b.restore(a.snapshot()).unwrap();
-    drop((a, b));
-    let [a, b] = directories.each_ref().map(Directory::open);
-    assert_eq!((owner(&a), owner(&b)), (Some("a".into()), Some("b".into())));
-    assert_eq!(b.applied(), Index(2));
+    let _ = send(&mut database_a, join);
+    accept(&mut database_a, "SELECT count(*) FROM t", "0");
+    database_b.restore(database_a.snapshot()).unwrap();
+    drop((database_a, database_b));
+    let [database_a, database_b] = directories.each_ref().map(Directory::open);
+    assert_eq!(
+        (owner(&database_a), owner(&database_b)),
+        (Some("a".into()), Some("b".into()))
+    );
+    assert_eq!(database_b.applied(), Index(2));
 }
 
 pub fn checksum_of(database: &Database) -> u64 {
@@ -623,15 +639,16 @@ pub fn checksum_of(database: &Database) -> u64 {
 fn the_checksum_changes_with_the_content_but_not_with_the_owner_or_later_commands() {
     let directory = Directory::new();
     let mut database = directory.open();
-    let tables = r#"CREATE TABLE "a""b" (x); CREATE TABLE keyed (k PRIMARY KEY, v) WITHOUT ROWID;
+    let create_tables_sql = r#"CREATE TABLE "a""b" (x); CREATE TABLE keyed (k PRIMARY KEY, v) WITHOUT ROWID;
         CREATE VIRTUAL TABLE texts USING fts5(body); INSERT INTO "a""b" VALUES (1)"#;
-    accept(&mut database, tables, "");
-    let (pending, original) = (database.checksum().unwrap(), checksum_of(&database));
+    accept(&mut database, create_tables_sql, "");
+    let (deferred_checksum, original_checksum) =
+        (database.checksum().unwrap(), checksum_of(&database));
     database.set_owner("another");
-    assert_eq!(checksum_of(&database), original);
+    assert_eq!(checksum_of(&database), original_checksum);
 
-    let mut seen = BTreeSet::from([original]);
-    let outside = Connection::open(&database.file).unwrap();
+    let mut seen_checksums = BTreeSet::from([original_checksum]);
+    let outside_connection = Connection::open(&database.file).unwrap();
     for change in [
         r#"UPDATE "a""b" SET x = '1'"#,
         r#"UPDATE "a""b" SET x = x'31'"#,
@@ -641,8 +658,8 @@ fn the_checksum_changes_with_the_content_but_not_with_the_owner_or_later_command
         "CREATE INDEX by_value ON keyed (v)",
         "PRAGMA user_version = 3",
     ] {
-        outside.execute_batch(change).unwrap();
-        assert!(seen.insert(checksum_of(&database)), "{change}");
+        outside_connection.execute_batch(change).unwrap();
+        assert!(seen_checksums.insert(checksum_of(&database)), "{change}");
     }
-    assert_eq!(pending.compute(&|| false), Ok(original));
+    assert_eq!(deferred_checksum.compute(&|| false), Ok(original_checksum));
 }
