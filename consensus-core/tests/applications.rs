@@ -21,7 +21,7 @@ use proptest::{collection::vec, prelude::*};
 use std::collections::BTreeMap;
 
 /// Numbers at which arithmetic overflows, and any others.
-fn number() -> impl Strategy<Value = u64> {
+fn edge_case_number() -> impl Strategy<Value = u64> {
     prop_oneof![
         0..4_u64,
         (u64::MAX - 3)..=u64::MAX,
@@ -30,7 +30,7 @@ fn number() -> impl Strategy<Value = u64> {
     ]
 }
 
-fn amount() -> impl Strategy<Value = i64> {
+fn edge_case_amount() -> impl Strategy<Value = i64> {
     prop_oneof![
         -3..4_i64,
         Just(i64::MIN),
@@ -48,10 +48,12 @@ fn command() -> impl Strategy<Value = Bytes> {
     let valid_operations = prop_oneof![
         text().prop_map(|key| Operation::Get { key }),
         (text(), text()).prop_map(|(key, value)| Operation::Put { key, value }),
-        (text(), number(), text()).prop_map(|(key, expected, value)| Operation::CompareAndSet {
-            key,
-            expected: Version(expected),
-            value,
+        (text(), edge_case_number(), text()).prop_map(|(key, expected, value)| {
+            Operation::CompareAndSet {
+                key,
+                expected: Version(expected),
+                value,
+            }
         }),
         Just(Operation::WhoLeads {}),
     ];
@@ -85,7 +87,7 @@ proptest! {
 
     #[test]
     fn sessions_survive_every_sequence(
-        calls in vec((0..3_u128, number(), vec(any::<u8>(), 0..4)), 0..200),
+        calls in vec((0..3_u128, edge_case_number(), vec(any::<u8>(), 0..4)), 0..200),
     ) {
         let mut sessions = Sessions::new(2);
         for (index, (client, sequence, response)) in (1..).zip(calls) {
@@ -103,7 +105,7 @@ proptest! {
     /// Compared with a bank whose numbers cannot overflow: money is neither made nor lost.
     #[test]
     fn a_bank_counts_exactly_or_rejects_the_operation(
-        transfers in vec((number(), vec((0..3_u64, amount()), 0..4), any::<bool>()), 0..30),
+        transfers in vec((edge_case_number(), vec((0..3_u64, edge_case_amount()), 0..4), any::<bool>()), 0..30),
         policy in prop_oneof![
             Just(LockPolicy::NoWait),
             Just(LockPolicy::WaitDie),
@@ -112,7 +114,7 @@ proptest! {
     ) {
         let mut bank = Bank::new(NodeId(1), INITIAL_BALANCE, policy, 4);
         let mut expected_changes: BTreeMap<u64, i128> = BTreeMap::new();
-        for (sequence, (age, changes, commits)) in (1..).zip(transfers) {
+        for (sequence, (age, changes, should_commit)) in (1..).zip(transfers) {
             let updates = changes.iter().map(|(account, delta)| Update {
                 node: NodeId(1),
                 account: *account,
@@ -124,7 +126,7 @@ proptest! {
             let Some((_, Vote::Yes { redo })) = votes.pop() else {
                 continue;
             };
-            if !commits {
+            if !should_commit {
                 bank.abort(transaction_id, &mut votes);
                 continue;
             }
@@ -134,10 +136,10 @@ proptest! {
                 *expected_changes.entry(account).or_default() += i128::from(delta);
             }
         }
-        expected_changes.retain(|_, held| *held != 0);
-        let held = bank.holdings().0.into_iter();
-        let held: BTreeMap<_, _> = held.map(|u| (u.account, i128::from(u.delta))).collect();
-        prop_assert_eq!(held, expected_changes);
+        expected_changes.retain(|_, change| *change != 0);
+        let actual_changes = bank.holdings().0.into_iter();
+        let actual_changes: BTreeMap<_, _> = actual_changes.map(|u| (u.account, i128::from(u.delta))).collect();
+        prop_assert_eq!(actual_changes, expected_changes);
     }
 }
 

@@ -162,43 +162,43 @@ proptest! {
     fn fields_come_back_whole_or_not_at_all(
         numbers: (u16, u32, u64, u128), ballot in ballot(), key in payload(), text: String,
     ) {
-        let (small, middle, large, wide) = numbers;
-        check_field_codec(&NodeId(small));
-        check_field_codec(&(Boot(middle), GroupId(middle)));
-        check_field_codec(&(Lsn(large), (Index(large), (Token(large), Sequence(large)))));
-        check_field_codec(&(ClusterId(wide), (DiskId(wide), ClientId(wide))));
-        check_field_codec(&(ballot, (Epoch::from(ballot), Epoch::of_term(large))));
-        check_field_codec(&Instance { key: key.clone(), version: Version(large) });
-        check_field_codec(&Transaction { coordinator: NodeId(small), boot: Boot(middle), sequence: large });
+        let (value_u16, value_u32, value_u64, value_u128) = numbers;
+        check_field_codec(&NodeId(value_u16));
+        check_field_codec(&(Boot(value_u32), GroupId(value_u32)));
+        check_field_codec(&(Lsn(value_u64), (Index(value_u64), (Token(value_u64), Sequence(value_u64)))));
+        check_field_codec(&(ClusterId(value_u128), (DiskId(value_u128), ClientId(value_u128))));
+        check_field_codec(&(ballot, (Epoch::from(ballot), Epoch::of_term(value_u64))));
+        check_field_codec(&Instance { key: key.clone(), version: Version(value_u64) });
+        check_field_codec(&Transaction { coordinator: NodeId(value_u16), boot: Boot(value_u32), sequence: value_u64 });
         check_field_codec(&(Some(key.clone()), (None::<Bytes>, vec![key.clone(), key])));
         check_field_codec(&text);
     }
 
     #[test]
-    fn runs_come_back_whole_or_not_at_all_also_when_cut(run in run(), from in 0..8u64, count in 1..8u64) {
+    fn runs_come_back_whole_or_not_at_all_also_when_cut(run in run(), skipped_count in 0..8u64, count in 1..8u64) {
         check_field_codec(&run);
-        let first = Index(run.first().0 + from);
+        let first = Index(run.first().0 + skipped_count);
         if let Some(part) = run.cut(first..Index(first.0 + count)) {
             check_field_codec(&part);
-            let whole: Vec<_> = run.iter().skip(from as usize).take(part.count()).collect();
-            prop_assert_eq!(part.iter().collect::<Vec<_>>(), whole);
+            let expected_commands: Vec<_> = run.iter().skip(skipped_count as usize).take(part.count()).collect();
+            prop_assert_eq!(part.iter().collect::<Vec<_>>(), expected_commands);
             prop_assert_eq!(part.payload_bytes(), part.iter().map(<[u8]>::len).sum::<usize>());
         }
     }
 
     #[test]
     fn commands_keep_their_order_through_appending_and_placing(
-        one in proptest::collection::vec(payload(), 0..6),
-        other in proptest::collection::vec(payload(), 0..6),
+        first_payloads in proptest::collection::vec(payload(), 0..6),
+        second_payloads in proptest::collection::vec(payload(), 0..6),
     ) {
         let to_commands = |payloads: &[Bytes]| {
             let mut commands = Commands::default();
             payloads.iter().for_each(|payload| commands.push(payload));
             commands
         };
-        let all_payloads = [one.clone(), other.clone()].concat();
-        let mut commands = to_commands(&one);
-        commands.append(to_commands(&other));
+        let all_payloads = [first_payloads.clone(), second_payloads.clone()].concat();
+        let mut commands = to_commands(&first_payloads);
+        commands.append(to_commands(&second_payloads));
         prop_assert!(commands.iter().eq(all_payloads.iter().map(|payload| &payload[..])));
         prop_assert_eq!(commands.payload_bytes(), all_payloads.iter().map(Bytes::len).sum::<usize>());
         prop_assert_eq!(&commands, &to_commands(&all_payloads));
@@ -247,10 +247,10 @@ proptest! {
 /// Appends, truncates and compacts a [`Tail`] and a plain list side by side.
 fn tail_and_list_agree(steps: &[(u8, u64, u64)]) -> Result<(), TestCaseError> {
     let mut tail = Tail::default();
-    let mut list: Vec<(u64, Vec<u8>)> = Vec::new();
+    let mut model_entries: Vec<(u64, Vec<u8>)> = Vec::new();
     let (mut base, mut term) = (0u64, 1);
     for (i, (action, amount, extra)) in steps.iter().enumerate() {
-        let last = base + list.len() as u64;
+        let last = base + model_entries.len() as u64;
         match action {
             0 | 1 => {
                 term += extra;
@@ -258,38 +258,40 @@ fn tail_and_list_agree(steps: &[(u8, u64, u64)]) -> Result<(), TestCaseError> {
                 for j in 0..*amount {
                     let command = format!("{i}.{j}").into_bytes();
                     commands.push(&command);
-                    list.push((term, command));
+                    model_entries.push((term, command));
                 }
                 tail.append(commands.place(tail.next_place(Epoch::of_term(term))));
             }
             2 => {
                 let last_kept = last.saturating_sub(*amount).max(base);
                 tail.truncate(Index(last_kept));
-                list.truncate((last_kept - base) as usize);
+                model_entries.truncate((last_kept - base) as usize);
             }
             _ => {
-                let through = (base + amount).min(last);
-                tail.compact(Index(through));
-                list.drain(..(through - base) as usize);
-                base = through;
+                let compact_through = (base + amount).min(last);
+                tail.compact(Index(compact_through));
+                model_entries.drain(..(compact_through - base) as usize);
+                base = compact_through;
             }
         }
-        let last = base + list.len() as u64;
+        let last = base + model_entries.len() as u64;
         prop_assert_eq!((tail.base(), tail.last()), (Index(base), Index(last)));
         prop_assert_eq!(
             tail.bytes(),
-            list.iter().map(|(_, c)| c.len()).sum::<usize>()
+            model_entries.iter().map(|(_, c)| c.len()).sum::<usize>()
         );
-        for (offset, (term, _)) in list.iter().enumerate() {
+        for (offset, (term, _)) in model_entries.iter().enumerate() {
             let index = Index(base + 1 + offset as u64);
             prop_assert_eq!(tail.epoch(index), Some(Epoch::of_term(*term)));
         }
-        let from = base + 1 + extra.min(&(list.len() as u64));
+        let first_visited = base + 1 + extra.min(&(model_entries.len() as u64));
         let mut visited_commands = Vec::new();
-        tail.each(Index(from), Index(last), |run| {
+        tail.each(Index(first_visited), Index(last), |run| {
             visited_commands.extend(run.iter().map(<[u8]>::to_vec));
         });
-        let expected = list.iter().skip((from - base - 1) as usize);
+        let expected = model_entries
+            .iter()
+            .skip((first_visited - base - 1) as usize);
         prop_assert!(
             visited_commands
                 .iter()
@@ -301,19 +303,19 @@ fn tail_and_list_agree(steps: &[(u8, u64, u64)]) -> Result<(), TestCaseError> {
 
 #[test]
 fn an_excessive_count_is_rejected_before_allocation() {
-    let mut bytes = Vec::new();
+    let mut head_bytes = Vec::new();
     for number in [1, 1, 0, 0, 0] {
-        consensus_core::wire::put_varint(number, &mut bytes);
+        consensus_core::wire::put_varint(number, &mut head_bytes);
     }
-    let mut count = Vec::new();
-    consensus_core::wire::put_varint(u64::MAX / 2, &mut count);
+    let mut count_bytes = Vec::new();
+    consensus_core::wire::put_varint(u64::MAX / 2, &mut count_bytes);
     // The count is read as the length of a list, of a payload and, after a run's head, of its entries.
-    assert!(decode_field::<Vec<Bytes>>(count.clone().into()).is_err());
-    assert!(decode_field::<Bytes>(count.clone().into()).is_err());
-    for head in 1..=bytes.len() + 4 {
-        let mut forged = bytes.clone();
-        forged.resize(head, 0);
-        forged.extend_from_slice(&count);
+    assert!(decode_field::<Vec<Bytes>>(count_bytes.clone().into()).is_err());
+    assert!(decode_field::<Bytes>(count_bytes.clone().into()).is_err());
+    for head_len in 1..=head_bytes.len() + 4 {
+        let mut forged = head_bytes.clone();
+        forged.resize(head_len, 0);
+        forged.extend_from_slice(&count_bytes);
         assert!(decode_field::<Run>(forged.into()).is_err());
     }
 }

@@ -10,9 +10,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Number {
-    Is { it: u64 },
+    Is { id: u64 },
 }
-codec! { Number version 1 { 1 since 1 Log => Is { it } } }
+codec! { Number version 1 { 1 since 1 Log => Is { id } } }
 
 /// Never run: it only provides the types.
 #[derive(Debug)]
@@ -44,18 +44,18 @@ impl Protocol for NullProtocol {
 /// The output, by kind. Items are numbered in the order of the calls.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct GateOutput {
-    early: Vec<u64>,
+    early_messages: Vec<u64>,
     messages: Vec<u64>,
     events: Vec<u64>,
     releases: Vec<Lsn>,
 }
 
 impl Outlet<Number, u64> for GateOutput {
-    fn message(&mut self, _: NodeId, Number::Is { it }: Number) {
-        self.messages.push(it);
+    fn message(&mut self, _: NodeId, Number::Is { id }: Number) {
+        self.messages.push(id);
     }
-    fn early_message(&mut self, _: NodeId, Number::Is { it }: Number, _: Early) {
-        self.early.push(it);
+    fn early_message(&mut self, _: NodeId, Number::Is { id }: Number, _: Early) {
+        self.early_messages.push(id);
     }
     fn event(&mut self, event: u64) {
         self.events.push(event);
@@ -97,9 +97,9 @@ fn batches() -> impl Strategy<Value = Vec<Batch>> {
         proptest::collection::vec(action, 0..5),
         proptest::option::of(0..=8u64),
     )
-        .prop_map(|(actions, synced)| Batch {
+        .prop_map(|(actions, synced_eighths)| Batch {
             actions,
-            synced_eighths: synced,
+            synced_eighths,
         });
     proptest::collection::vec(batch, 1..12)
 }
@@ -118,7 +118,7 @@ struct ModelGate {
 impl ModelGate {
     fn run_batch(&mut self, actions: &[(Action, u64)], base: Lsn) -> GateOutput {
         let mut released = GateOutput::default();
-        let mut release = None;
+        let mut release_before = None;
         for (action, _) in actions {
             match action {
                 Action::Persist => {
@@ -132,15 +132,15 @@ impl ModelGate {
         for (action, item_id) in actions {
             match action {
                 Action::Send => self.messages.push((self.forced_lsn, *item_id)),
-                Action::SendEarly => released.early.push(*item_id),
+                Action::SendEarly => released.early_messages.push(*item_id),
                 Action::Emit => self.events.push((self.forced_lsn, *item_id)),
                 Action::EmitEarly => self.events.push((0, *item_id)),
-                Action::Release => release = release.max(Some(Lsn(base.0 + item_id))),
+                Action::Release => release_before = release_before.max(Some(Lsn(base.0 + item_id))),
                 _ => {}
             }
         }
         self.releases
-            .extend(release.map(|before| (self.last_lsn, before)));
+            .extend(release_before.map(|before| (self.last_lsn, before)));
         self.release_ready(&mut released);
         released
     }
@@ -187,18 +187,18 @@ impl RealGate {
     fn run_batch(&mut self, actions: &[(Action, u64)]) -> GateOutput {
         let mut released = GateOutput::default();
         let to = NodeId(1);
-        let mut records = 0;
+        let mut record_count = 0;
         for (action, item_id) in actions.iter().copied() {
-            let message = Number::Is { it: item_id };
+            let message = Number::Is { id: item_id };
             match action {
                 Action::Persist | Action::PersistLazily => {
-                    let next = self.effects.last().next();
+                    let expected_lsn = self.effects.last().next();
                     let lsn = match action {
                         Action::Persist => self.effects.persist(message),
                         _ => self.effects.persist_lazily(message),
                     };
-                    assert_eq!(lsn, next);
-                    records += 1;
+                    assert_eq!(lsn, expected_lsn);
+                    record_count += 1;
                 }
                 Action::Send => self.effects.send(to, message),
                 Action::SendEarly => self.effects.send_early(to, message, Early::Campaign),
@@ -208,19 +208,20 @@ impl RealGate {
             }
         }
         self.gate.admit(&mut self.effects, &mut released);
-        let (last, _, persisted) = self.effects.take_records();
-        assert_eq!(persisted.count(), records);
-        assert_eq!(last, self.effects.last());
+        let (last_lsn, _, persisted_records) = self.effects.take_records();
+        assert_eq!(persisted_records.count(), record_count);
+        assert_eq!(last_lsn, self.effects.last());
         released
     }
 
-    fn open(&mut self, durable: u64) -> GateOutput {
+    fn open(&mut self, durable_lsn: u64) -> GateOutput {
         let mut released = GateOutput::default();
-        let durable = Lsn(self.base.0 + durable);
-        self.gate.open(durable, &mut self.effects, &mut released);
+        let durable_lsn = Lsn(self.base.0 + durable_lsn);
+        self.gate
+            .open(durable_lsn, &mut self.effects, &mut released);
         assert_eq!(
             (self.gate.durable(), self.effects.durable()),
-            (durable, durable)
+            (durable_lsn, durable_lsn)
         );
         released
     }
@@ -261,44 +262,44 @@ proptest! {
     fn everything_leaves_exactly_when_the_rule_says(batches in batches()) {
         let mut model = ModelGate::default();
         let mut real = RealGate::new(Lsn::ZERO);
-        for (acts, synced) in number_actions(&batches) {
-            prop_assert_eq!(real.run_batch(&acts), model.run_batch(&acts, Lsn::ZERO), "{:?}", acts);
+        for (actions, synced_eighths) in number_actions(&batches) {
+            prop_assert_eq!(real.run_batch(&actions), model.run_batch(&actions, Lsn::ZERO), "{:?}", actions);
             prop_assert_eq!(real.gate.is_waiting(), model.is_waiting());
-            if let Some(eighths) = synced {
+            if let Some(eighths) = synced_eighths {
                 model.durable_lsn += (model.last_lsn - model.durable_lsn) * eighths / 8;
-                let mut left = GateOutput::default();
-                model.release_ready(&mut left);
-                prop_assert_eq!(real.open(model.durable_lsn), left, "open {}", model.durable_lsn);
+                let mut expected_output = GateOutput::default();
+                model.release_ready(&mut expected_output);
+                prop_assert_eq!(real.open(model.durable_lsn), expected_output, "open {}", model.durable_lsn);
                 prop_assert_eq!(real.gate.is_waiting(), model.is_waiting());
             }
         }
-        let left = real.open(model.last_lsn);
+        let released = real.open(model.last_lsn);
         model.durable_lsn = model.last_lsn;
         let mut expected = GateOutput::default();
         model.release_ready(&mut expected);
-        prop_assert_eq!(left, expected);
+        prop_assert_eq!(released, expected);
         prop_assert!(!real.gate.is_waiting(), "nothing waits for a disk that has everything");
     }
 
     /// Model checking and replays depend on this: only the distance to the last durable record counts.
     #[test]
     fn record_numbers_make_no_difference_to_equality(batches in batches()) {
-        let mut one = RealGate::new(Lsn::ZERO);
-        let mut other = RealGate::new(Lsn(1_000));
-        let mut durable = 0;
-        for (acts, synced) in number_actions(&batches) {
+        let mut gate_from_zero = RealGate::new(Lsn::ZERO);
+        let mut gate_from_1000 = RealGate::new(Lsn(1_000));
+        let mut durable_lsn = 0;
+        for (actions, synced_eighths) in number_actions(&batches) {
             // A release names a record, so it is only equal for the same record number.
-            let acts: Vec<_> = acts
+            let actions: Vec<_> = actions
                 .into_iter()
-                .filter(|(act, _)| !matches!(act, Action::Release))
+                .filter(|(action, _)| !matches!(action, Action::Release))
                 .collect();
-            prop_assert_eq!(one.run_batch(&acts), other.run_batch(&acts));
-            if let Some(eighths) = synced {
-                durable += (one.effects.last().0 - durable) * eighths / 8;
-                prop_assert_eq!(one.open(durable), other.open(durable));
+            prop_assert_eq!(gate_from_zero.run_batch(&actions), gate_from_1000.run_batch(&actions));
+            if let Some(eighths) = synced_eighths {
+                durable_lsn += (gate_from_zero.effects.last().0 - durable_lsn) * eighths / 8;
+                prop_assert_eq!(gate_from_zero.open(durable_lsn), gate_from_1000.open(durable_lsn));
             }
-            prop_assert!(one.effects == other.effects && one.gate == other.gate);
-            prop_assert_eq!(one.fingerprint(), other.fingerprint());
+            prop_assert!(gate_from_zero.effects == gate_from_1000.effects && gate_from_zero.gate == gate_from_1000.gate);
+            prop_assert_eq!(gate_from_zero.fingerprint(), gate_from_1000.fingerprint());
         }
     }
 }
@@ -327,12 +328,12 @@ fn a_lazy_record_holds_back_a_release_and_nothing_else() {
 #[test]
 fn the_disk_is_told_whether_a_write_is_forced() {
     let mut effects = Effects::<NullProtocol>::new(Lsn(4));
-    effects.persist_lazily(Number::Is { it: 1 });
-    let (last, forced, _) = effects.take_records();
-    assert_eq!((last, forced), (Lsn(5), false));
-    effects.persist(Number::Is { it: 2 });
-    let (last, forced, records) = effects.take_records();
-    assert_eq!((last, forced, records.count()), (Lsn(6), true, 1));
+    effects.persist_lazily(Number::Is { id: 1 });
+    let (last_lsn, forced, _) = effects.take_records();
+    assert_eq!((last_lsn, forced), (Lsn(5), false));
+    effects.persist(Number::Is { id: 2 });
+    let (last_lsn, forced, records) = effects.take_records();
+    assert_eq!((last_lsn, forced, records.count()), (Lsn(6), true, 1));
     // Nothing new, but the forced one is still not on disk.
     assert!(effects.take_records().1);
     let mut released = GateOutput::default();
@@ -346,30 +347,33 @@ fn authority_on_disk_may_overtake_later_writes() {
     real.run_batch(&[(Action::Persist, 1)]);
     real.open(1);
     let term_lsn = real.effects.durable();
-    real.effects.persist(Number::Is { it: 2 });
-    let (to, message) = (NodeId(1), Number::Is { it: 3 });
+    real.effects.persist(Number::Is { id: 2 });
+    let (to, message) = (NodeId(1), Number::Is { id: 3 });
     real.effects
         .send_early(to, message, Early::Authority(term_lsn));
     real.effects.emit_early(4, Early::Authority(term_lsn));
     // Bypass `run_batch`, which expects only the records that it wrote itself.
     let mut released = GateOutput::default();
     real.gate.admit(&mut real.effects, &mut released);
-    assert_eq!((released.early, released.events), (vec![3], vec![4]));
+    assert_eq!(
+        (released.early_messages, released.events),
+        (vec![3], vec![4])
+    );
 }
 
 #[test]
 #[should_panic(expected = "authority claimed before its record 1 is on disk")]
 fn a_message_under_authority_not_on_disk_panics() {
     let mut effects = Effects::<NullProtocol>::new(Lsn::ZERO);
-    let term_lsn = effects.persist(Number::Is { it: 1 });
-    effects.send_early(NodeId(2), Number::Is { it: 2 }, Early::Authority(term_lsn));
+    let term_lsn = effects.persist(Number::Is { id: 1 });
+    effects.send_early(NodeId(2), Number::Is { id: 2 }, Early::Authority(term_lsn));
 }
 
 #[test]
 #[should_panic(expected = "authority claimed before its record 1 is on disk")]
 fn an_event_under_authority_not_on_disk_panics() {
     let mut effects = Effects::<NullProtocol>::new(Lsn::ZERO);
-    let term_lsn = effects.persist(Number::Is { it: 1 });
+    let term_lsn = effects.persist(Number::Is { id: 1 });
     effects.emit_early(2, Early::Authority(term_lsn));
 }
 

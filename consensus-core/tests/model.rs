@@ -135,13 +135,13 @@ impl Protocol for Election {
             } => {
                 let is_new = self.votes.add(&self.config.members, from);
                 assert!(is_new || self.config.fault != Fault::Panics, "asked once");
-                let count = if self.config.fault == Fault::CountsTwice {
+                let vote_count = if self.config.fault == Fault::CountsTwice {
                     self.response_count += 1;
                     self.response_count
                 } else {
                     self.votes.count()
                 };
-                if count == majority(self.config.members.count()) {
+                if vote_count == majority(self.config.members.count()) {
                     effects.emit(Elected);
                 }
             }
@@ -174,11 +174,11 @@ impl Election {
                 effects.send_early(candidate, Message::Vote {}, Early::Campaign);
                 return;
             }
-            let times = match self.config.fault {
+            let send_count = match self.config.fault {
                 Fault::PanicsWhileSending => 4,
                 _ => 1,
             };
-            (0..times).for_each(|_| effects.send(candidate, Message::Vote {}));
+            (0..send_count).for_each(|_| effects.send(candidate, Message::Vote {}));
         }
     }
 }
@@ -214,13 +214,13 @@ impl Invariants<Election> for OneWinner {
     }
 
     fn told(&mut self, node: NodeId, _: &Elected) -> Result<(), Violation> {
-        let first = *self.winner.get_or_insert(node);
-        if first == node {
+        let first_winner = *self.winner.get_or_insert(node);
+        if first_winner == node {
             return Ok(());
         }
         Err(Violation {
             property: "one winner",
-            detail: format!("nodes {first} and {node}"),
+            detail: format!("nodes {first_winner} and {node}"),
         })
     }
 

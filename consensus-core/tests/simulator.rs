@@ -105,12 +105,12 @@ impl Protocol for OneNode {
     }
 
     fn flush(&mut self, _: Time, effects: &mut Effects<Self>) {
-        let last = self.log.last();
-        if last > self.commit_index {
-            self.log.each(self.commit_index.next(), last, |run| {
+        let last_index = self.log.last();
+        if last_index > self.commit_index {
+            self.log.each(self.commit_index.next(), last_index, |run| {
                 effects.emit(Event::Committed(run.clone()));
             });
-            self.commit_index = last;
+            self.commit_index = last_index;
         }
     }
 
@@ -236,8 +236,8 @@ fn single_node() -> Settings {
 
 /// The property by which the first of 100 seeds finds the bug.
 fn violated_property(bug: Bug) -> &'static str {
-    let plant = |options: &mut Option<Bug>| *options = Some(bug);
-    let violation = first_violation::<OneNode>(0..100, &single_node(), &plant);
+    let plant_bug = |options: &mut Option<Bug>| *options = Some(bug);
+    let violation = first_violation::<OneNode>(0..100, &single_node(), &plant_bug);
     println!("{bug:?}: {violation:?}");
     violation.expect("it survives 100 seeds").1
 }

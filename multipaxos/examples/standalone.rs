@@ -15,19 +15,19 @@ fn main() -> Result<(), NodeError> {
         cluster.insert(id, (node, Vec::new()));
     }
     run(&mut cluster, &mut now)?;
-    let first = propose(&mut cluster, Token(1), "hello");
+    let first_leader = propose(&mut cluster, Token(1), "hello");
     run(&mut cluster, &mut now)?;
 
-    println!("node {first} crashes");
-    let (crashed, _) = cluster.remove(&first).expect("it is running");
-    let store = crashed.into_store();
+    println!("node {first_leader} crashes");
+    let (crashed_node, _) = cluster.remove(&first_leader).expect("it is running");
+    let store = crashed_node.into_store();
     run(&mut cluster, &mut now)?;
     propose(&mut cluster, Token(2), ", world");
     run(&mut cluster, &mut now)?;
 
-    println!("node {first} restarts");
-    let restarted = Node::open(first, store, Options::default())?;
-    cluster.insert(first, (restarted, Vec::new()));
+    println!("node {first_leader} restarts");
+    let restarted_node = Node::open(first_leader, store, Options::default())?;
+    cluster.insert(first_leader, (restarted_node, Vec::new()));
     run(&mut cluster, &mut now)?;
     for (id, (_, text)) in &cluster {
         println!("node {id} has \"{}\"", text.escape_ascii());
@@ -53,9 +53,11 @@ fn run(cluster: &mut Cluster, now: &mut Duration) -> Result<(), NodeError> {
 
 fn tick(cluster: &mut Cluster, now: &mut Duration) -> Result<(), NodeError> {
     *now += Duration::from_millis(10);
-    let mut network = Vec::new();
+    let mut messages_in_flight = Vec::new();
     for (id, (node, text)) in cluster.iter_mut() {
-        node.step(*now, |to, bytes| network.push((*id, to, bytes.to_vec())))?;
+        node.step(*now, |to, bytes| {
+            messages_in_flight.push((*id, to, bytes.to_vec()))
+        })?;
         while let Some(event) = node.next_event() {
             match event {
                 LogEvent::Committed { commands, .. } => text.extend(commands.iter().flatten()),
@@ -65,7 +67,7 @@ fn tick(cluster: &mut Cluster, now: &mut Duration) -> Result<(), NodeError> {
             }
         }
     }
-    for (from, to, bytes) in network {
+    for (from, to, bytes) in messages_in_flight {
         if let Some((node, _)) = cluster.get_mut(&to) {
             node.receive(from, bytes);
         }

@@ -143,11 +143,11 @@ impl MultiPaxos {
         &mut self,
         now: Time,
         from: NodeId,
-        (ballot, round, lease): (Ballot, u64, u64),
+        (ballot, round, lease_nanos): (Ballot, u64, u64),
         effects: &mut Effects<Self>,
     ) {
         if self.accepts_leader(from, ballot, effects) && self.may_confirm(from, effects) {
-            let granted = self.grant_if_acceptable(now, ballot, lease);
+            let granted = self.grant_if_acceptable(now, ballot, lease_nanos);
             let message = Message::Confirmed {
                 ballot,
                 round,

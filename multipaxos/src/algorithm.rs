@@ -83,7 +83,7 @@ impl Algorithm for MultiPaxos {
     }
 
     fn config(options: &Options, members: &Members, node: NodeId) -> Result<Config, String> {
-        let learners = options.learners.min(members.count() - 1);
+        let learner_count = options.learners.min(members.count() - 1);
         let mut all_members = members.iter().map(|node| Member {
             node,
             disk: DiskId::default(),
@@ -92,7 +92,7 @@ impl Algorithm for MultiPaxos {
         let membership = Membership {
             voters: all_members
                 .by_ref()
-                .take(members.count() - learners)
+                .take(members.count() - learner_count)
                 .collect(),
             outgoing: Vec::new(),
             learners: all_members.collect(),
@@ -101,8 +101,8 @@ impl Algorithm for MultiPaxos {
     }
 
     fn ignored_options(options: &Options, is_nested: bool) -> Vec<String> {
-        let unset = [Options::default().unchosen_bytes_max, usize::MAX];
-        let has_limit = !unset.contains(&options.unchosen_bytes_max);
+        let no_limit_values = [Options::default().unchosen_bytes_max, usize::MAX];
+        let has_limit = !no_limit_values.contains(&options.unchosen_bytes_max);
         let fields = [
             ("unchosen_bytes_max", has_limit),
             ("snapshot_bytes", options.snapshot_bytes > 0),
@@ -155,12 +155,12 @@ impl Algorithm for MultiPaxos {
     }
 
     fn draw(members: &Members, rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Options {
-        let count = members.count() as u64;
+        let member_count = members.count() as u64;
         let mut options = Options::default();
         if rng(0..=2) == 0 {
-            let phase2 = rng(1..=count);
+            let phase2 = rng(1..=member_count);
             options.phase2 = usize::try_from(phase2).ok();
-            options.phase1 = usize::try_from(rng(count - phase2 + 1..=count)).ok();
+            options.phase1 = usize::try_from(rng(member_count - phase2 + 1..=member_count)).ok();
         }
         options.heartbeat = Duration::from_millis(rng(20..=100));
         let min_campaign_delay = Duration::from_millis(rng(0..=50));
@@ -185,7 +185,7 @@ impl Algorithm for MultiPaxos {
             options.unrest.voters = rng(0..=2) > 0;
         }
         if options.unrest.voters && options.phase1.is_none() {
-            options.learners = usize::try_from(rng(0..=count / 2)).unwrap_or(0);
+            options.learners = usize::try_from(rng(0..=member_count / 2)).unwrap_or(0);
         }
         // Thousands of no-ops are slow to simulate and test little.
         if rng(0..=9) > 0 {
@@ -276,9 +276,9 @@ impl Algorithm for MultiPaxos {
         config: Config,
         boot: Boot,
         records: impl IntoIterator<Item = (Lsn, Record)>,
-        log_memory: usize,
+        log_memory_max: usize,
     ) -> Result<Self, RecoverError> {
-        let mut recovery = crate::recovery::Recovery::new(config, boot, log_memory);
+        let mut recovery = crate::recovery::Recovery::new(config, boot, log_memory_max);
         for (lsn, record) in records {
             recovery.replay(lsn, record)?;
         }

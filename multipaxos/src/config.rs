@@ -121,10 +121,12 @@ impl Options {
         }
         match self.lease_trusted() {
             _ if self.lease == Some(Duration::ZERO) => Ok(()),
-            Some(trusted) if trusted <= self.heartbeat * 9 / 8 => Err(ConfigError::Lease {
-                trusted,
-                heartbeat: self.heartbeat,
-            }),
+            Some(trusted_duration) if trusted_duration <= self.heartbeat * 9 / 8 => {
+                Err(ConfigError::Lease {
+                    trusted: trusted_duration,
+                    heartbeat: self.heartbeat,
+                })
+            }
             _ => Ok(()),
         }
     }

@@ -14,8 +14,9 @@ impl MultiPaxos {
     /// Keeps a request for the next flush. It replaces the peer's previous request of that kind.
     pub(crate) fn defer(&mut self, from: NodeId, request: Deferred) {
         let kind = core::mem::discriminant(&request);
-        self.deferred_requests
-            .retain(|(peer, old)| *peer != from || core::mem::discriminant(old) != kind);
+        self.deferred_requests.retain(|(peer, old_request)| {
+            *peer != from || core::mem::discriminant(old_request) != kind
+        });
         self.deferred_requests.push((from, request));
     }
 

@@ -157,8 +157,8 @@ impl MultiPaxos {
         let skips_disk = planted!(self.config.options, PromiseBeforeDisk);
         let message = match self.build_promise_page(after) {
             Ok(page) => {
-                let bytes = page.accepted.iter().map(|(_, run)| run.payload_bytes());
-                self.heartbeats.on_page_sent(bytes.sum());
+                let run_bytes = page.accepted.iter().map(|(_, run)| run.payload_bytes());
+                self.heartbeats.on_page_sent(run_bytes.sum());
                 Message::Promise {
                     ballot,
                     page: Box::new(page),
@@ -185,14 +185,14 @@ impl MultiPaxos {
             return Err(Unavailable::Trimmed);
         }
         let mut accepted = Vec::new();
-        let (mut budget, mut through) = (self.config.options.append_bytes_max, after);
+        let (mut budget_bytes, mut through) = (self.config.options.append_bytes_max, after);
         // The first run is included even if it exceeds the budget, so that paging makes progress.
-        while let Some((ballot, Some(run))) = self.slots.read_after(through, budget)
-            && (accepted.is_empty() || run.payload_bytes() <= budget)
+        while let Some((ballot, Some(run))) = self.slots.read_after(through, budget_bytes)
+            && (accepted.is_empty() || run.payload_bytes() <= budget_bytes)
         {
-            let part = run.beginning(budget);
+            let part = run.beginning(budget_bytes);
             let is_whole = part.count() == run.count();
-            budget = budget.saturating_sub(part.payload_bytes());
+            budget_bytes = budget_bytes.saturating_sub(part.payload_bytes());
             through = part.last();
             accepted.push((ballot, part));
             if !is_whole {
@@ -263,9 +263,9 @@ impl MultiPaxos {
         };
         match page_result {
             None => return,
-            Some(PageOutcome::AskAfter(next)) => {
+            Some(PageOutcome::AskAfter(reported_through)) => {
                 // The acceptor has already promised, so no lease needs to be released.
-                self.send_prepare(from, next, Ballot::ZERO, effects);
+                self.send_prepare(from, reported_through, Ballot::ZERO, effects);
             }
             Some(PageOutcome::Complete | PageOutcome::Duplicate) => {}
         }

@@ -124,39 +124,39 @@ impl MembershipHistory {
 
     /// Restores the memberships that [`as_of`](Self::as_of) put into a snapshot's manifest.
     pub(crate) fn from_manifest(manifest: &Manifest, options: &Options) -> Self {
-        let mut group = Self::new(manifest.members.clone(), options);
-        group.memberships[0].entry_index = manifest.index;
-        for (entry, members) in &manifest.coming {
-            group.record_membership(*entry, members.clone(), options);
+        let mut history = Self::new(manifest.members.clone(), options);
+        history.memberships[0].entry_index = manifest.index;
+        for (entry_index, members) in &manifest.coming {
+            history.record_membership(*entry_index, members.clone(), options);
         }
-        group.retire_configurations(manifest.index);
-        let next = manifest.index.next();
-        if group
+        history.retire_configurations(manifest.index);
+        let next_slot = manifest.index.next();
+        if history
             .memberships
             .get(1)
-            .is_some_and(|membership| membership.first_slot <= next)
+            .is_some_and(|membership| membership.first_slot <= next_slot)
         {
             // The list already has the current membership, with its real entry index, after the
             // earlier ones.
-            group.memberships.remove(0);
+            history.memberships.remove(0);
         }
-        group
+        history
     }
 
-    /// Records that the chosen `entry` contains `members`.
+    /// Records that the chosen `entry_index` contains `members`.
     pub(crate) fn record_membership(
         &mut self,
-        entry: Index,
+        entry_index: Index,
         members: Membership,
         options: &Options,
     ) {
         let membership = ChosenMembership {
-            entry_index: entry,
+            entry_index,
             members,
             first_slot: if planted!(options, ChangeInForceAtOnce) {
-                entry.next()
+                entry_index.next()
             } else {
-                Index(entry.0.saturating_add(options.alpha))
+                Index(entry_index.0.saturating_add(options.alpha))
             },
         };
         let configuration = Configuration::new(&membership.members, membership.first_slot, options);
@@ -190,8 +190,10 @@ impl MembershipHistory {
     /// The last slot that [`current_configuration`](Self::current_configuration) is known to decide.
     #[inline]
     pub(crate) fn current_configuration_end(&self) -> Index {
-        let following = self.active.get(1);
-        following.map_or(Index(u64::MAX), |following| following.first_slot.previous())
+        let next_configuration = self.active.get(1);
+        next_configuration.map_or(Index(u64::MAX), |next_configuration| {
+            next_configuration.first_slot.previous()
+        })
     }
 
     /// The configurations of the slots not yet chosen, in slot order.
@@ -210,9 +212,12 @@ impl MembershipHistory {
     /// The last slot in which `node` may propose as leader. Unlimited, unless a pending change
     /// removes its vote.
     pub(crate) fn last_slot_as_voter(&self, node: NodeId) -> Index {
-        let last = self.active.iter().rposition(|c| c.contains(node));
-        let following = last.and_then(|last| self.active.get(last + 1));
-        following.map_or(Index(u64::MAX), |following| following.first_slot.previous())
+        let last_position = self.active.iter().rposition(|c| c.contains(node));
+        let next_configuration =
+            last_position.and_then(|last_position| self.active.get(last_position + 1));
+        next_configuration.map_or(Index(u64::MAX), |next_configuration| {
+            next_configuration.first_slot.previous()
+        })
     }
 
     /// The last slot that must be filled for the newest membership to take effect.
@@ -229,8 +234,8 @@ impl MembershipHistory {
 
     /// All voters that decide a slot not yet chosen.
     pub(crate) fn voters(&self) -> impl Iterator<Item = NodeId> + '_ {
-        let members = |configuration: &Configuration| configuration.quorums.members().clone();
-        let voter_sets = self.active.iter().map(members);
+        let members_of = |configuration: &Configuration| configuration.quorums.members().clone();
+        let voter_sets = self.active.iter().map(members_of);
         let voters: BTreeSet<NodeId> = voter_sets
             .flat_map(|m| m.iter().collect::<Vec<_>>())
             .collect();
@@ -280,14 +285,14 @@ impl MembershipHistory {
         let includes_node =
             |membership: &ChosenMembership| membership.members.nodes().contains(&node);
         let mut pairs = self.memberships.windows(2).rev();
-        let admitted = pairs.find(|pair| !includes_node(&pair[0]) && includes_node(&pair[1]));
-        admitted.map_or(Index::ZERO, |pair| pair[1].entry_index)
+        let admitting_pair = pairs.find(|pair| !includes_node(&pair[0]) && includes_node(&pair[1]));
+        admitting_pair.map_or(Index::ZERO, |pair| pair[1].entry_index)
     }
 
     /// The newest membership as reported to the application. Voters that still decide earlier slots
     /// are listed as outgoing.
     pub(crate) fn reported_membership(&self) -> (Index, Box<Membership>) {
-        let (entry, newest) = self.newest();
+        let (entry_index, newest) = self.newest();
         let mut members = Box::new(newest.clone());
         members.outgoing.clear();
         if self.is_changing() {
@@ -308,7 +313,7 @@ impl MembershipHistory {
                 }
             }
         }
-        (entry, members)
+        (entry_index, members)
     }
 
     /// Returns the membership that decides the slot after `index`, and the memberships chosen by
@@ -324,21 +329,23 @@ impl MembershipHistory {
             .rposition(|membership| membership.first_slot <= index.next());
         let active_position = active_position.unwrap_or(0);
         let mut listed_memberships = Vec::new();
-        let earlier = self.memberships[..=active_position].windows(2).map(|pair| {
+        let earlier_memberships = self.memberships[..=active_position].windows(2).map(|pair| {
             // A membership from a snapshot has the snapshot's index, which may exceed the next
             // entry's.
-            let entry = pair[0].entry_index.min(pair[1].entry_index.previous());
-            (entry, without_contexts(&pair[0].members))
+            let entry_index = pair[0].entry_index.min(pair[1].entry_index.previous());
+            (entry_index, without_contexts(&pair[0].members))
         });
-        listed_memberships.extend(earlier);
+        listed_memberships.extend(earlier_memberships);
         let current = &self.memberships[active_position];
         if active_position > 0 {
             listed_memberships.push((current.entry_index, current.members.clone()));
         }
-        let upcoming = self.memberships[active_position + 1..].iter();
-        let upcoming = upcoming.take_while(|listed| listed.entry_index <= index);
+        let upcoming_memberships = self.memberships[active_position + 1..].iter();
+        let upcoming_memberships =
+            upcoming_memberships.take_while(|listed| listed.entry_index <= index);
         listed_memberships.extend(
-            upcoming.map(|membership| (membership.entry_index, membership.members.clone())),
+            upcoming_memberships
+                .map(|membership| (membership.entry_index, membership.members.clone())),
         );
         (current.members.clone(), listed_memberships)
     }
@@ -350,8 +357,8 @@ impl MembershipHistory {
             .memberships
             .iter()
             .rposition(|membership| membership.first_slot <= index.next());
-        let surplus = self.memberships.len().saturating_sub(MEMBERSHIPS_RETAINED);
+        let surplus_count = self.memberships.len().saturating_sub(MEMBERSHIPS_RETAINED);
         self.memberships
-            .drain(..active_position.unwrap_or(0).min(surplus));
+            .drain(..active_position.unwrap_or(0).min(surplus_count));
     }
 }

@@ -108,7 +108,7 @@ pub(crate) struct HeartbeatState {
     /// Limits how often a promise page is resent to the candidate.
     resend_backoff: Backoff,
     /// Rounds for which the last promise page may still be on its way to the candidate.
-    page_rounds: usize,
+    page_transit_rounds: usize,
     /// The campaign timer is set.
     pub(crate) campaign_timer_set: bool,
     /// The chosen index at the end of each of the last rounds, newest first.
@@ -136,7 +136,7 @@ impl HeartbeatState {
             latest_prepare: (Ballot::ZERO, Index::ZERO),
             candidate_advanced: false,
             resend_backoff: Backoff::new(PREPARE_RETRIES_BEFORE_RESEND),
-            page_rounds: 0,
+            page_transit_rounds: 0,
             campaign_timer_set: false,
             chosen_history: [Index::ZERO; 3],
             campaign_postponed: false,
@@ -249,7 +249,7 @@ impl HeartbeatState {
         if is_new {
             self.latest_prepare = (ballot, after);
             self.candidate_advanced = true;
-            self.page_rounds = 0;
+            self.page_transit_rounds = 0;
             self.resend_backoff.answered();
         }
         is_new
@@ -257,13 +257,13 @@ impl HeartbeatState {
 
     /// Whether to resend the entries in response to a retried prepare.
     pub(crate) fn should_resend(&mut self) -> bool {
-        self.page_rounds == 0 && self.resend_backoff.is_due()
+        self.page_transit_rounds == 0 && self.resend_backoff.is_due()
     }
 
     /// Allows time for a promise page with `bytes` of values to cross a slow link. A resend or a
     /// campaign during that time would only start the transfer again.
     pub(crate) const fn on_page_sent(&mut self, bytes: usize) {
-        self.page_rounds = bytes / PROMISE_BYTES_PER_ROUND;
+        self.page_transit_rounds = bytes / PROMISE_BYTES_PER_ROUND;
     }
 
     /// Ends a round. Returns whether the candidate has advanced, or may still be receiving a page.
@@ -272,11 +272,11 @@ impl HeartbeatState {
         let is_reachable = self
             .responsive_peers()
             .any(|status| status.peer == ballot.node);
-        self.page_rounds = match is_reachable && leader < ballot {
-            true => self.page_rounds.saturating_sub(1),
+        self.page_transit_rounds = match is_reachable && leader < ballot {
+            true => self.page_transit_rounds.saturating_sub(1),
             false => 0,
         };
-        core::mem::take(&mut self.candidate_advanced) || self.page_rounds > 0
+        core::mem::take(&mut self.candidate_advanced) || self.page_transit_rounds > 0
     }
 }
 
@@ -313,11 +313,11 @@ impl MultiPaxos {
     /// [`Self::try_complete_handover`] rely on those being durable when they are reported.
     fn send_liveness(&self, to: NodeId, message: Message, effects: &mut Effects<Self>) {
         let writes = &self.heartbeats.writes;
-        let is_writing =
+        let is_large_write_pending =
             !writes.large_record.is_durable() && writes.stalled_rounds < LARGE_WRITE_ROUNDS;
         let is_membership_durable =
             writes.membership_record.is_durable() && !self.membership_changed;
-        if is_writing && is_membership_durable && self.promise_record.is_durable() {
+        if is_large_write_pending && is_membership_durable && self.promise_record.is_durable() {
             effects.send_early(to, message, Early::Authority(self.promise_record.lsn()));
         } else {
             effects.send(to, message);
@@ -361,11 +361,11 @@ impl MultiPaxos {
         self.note_unlisted(from);
         let (offers_quiescence, round) =
             (rest::is_offer(round), settings_check::round_number(round));
-        let accepts = offers_quiescence && self.accepts_quiescence(from, round, effects);
-        if !accepts {
+        let accepts_offer = offers_quiescence && self.accepts_quiescence(from, round, effects);
+        if !accepts_offer {
             self.unquiesce_after_round(from, round, effects);
         }
-        let round = if accepts {
+        let round = if accepts_offer {
             rest::acceptance(round)
         } else {
             round
@@ -584,8 +584,9 @@ impl MultiPaxos {
     /// Whether a reachable voter's chosen index is more than α ahead of this node's.
     fn lags_far_behind(&self) -> bool {
         let lag_limit = self.chosen.0.saturating_add(self.config.options.alpha);
-        let mut others = self.heartbeats.responsive_peers();
-        others.any(|status| status.chosen.0 > lag_limit && self.group.is_voter(status.peer))
+        let mut responsive_peers = self.heartbeats.responsive_peers();
+        responsive_peers
+            .any(|status| status.chosen.0 > lag_limit && self.group.is_voter(status.peer))
     }
 
     /// The leader, as far as this node knows.
@@ -610,12 +611,12 @@ impl MultiPaxos {
 
     #[cold]
     fn report_leader_change(&mut self, ballot: Ballot, effects: &mut Effects<Self>) {
-        let reported = self
+        let reported_ballot = self
             .reported_leader
-            .map_or(Ballot::ZERO, |(reported, _)| reported);
+            .map_or(Ballot::ZERO, |(reported_ballot, _)| reported_ballot);
         // Report a leader older than the last reported one as no leader.
-        let (epoch, leader) = if ballot < reported || ballot == Ballot::ZERO {
-            (reported, None)
+        let (epoch, leader) = if ballot < reported_ballot || ballot == Ballot::ZERO {
+            (reported_ballot, None)
         } else {
             (ballot, Some(ballot.node))
         };

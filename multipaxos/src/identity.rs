@@ -30,8 +30,9 @@ impl MultiPaxos {
                 Some(Index::ZERO)
             } else {
                 let mut history = self.group.history();
-                let first = history.find(|(index, members)| disk.is_in(node, *index, members));
-                first.map(|(index, _)| index)
+                let first_inclusion =
+                    history.find(|(index, members)| disk.is_in(node, *index, members));
+                first_inclusion.map(|(index, _)| index)
             };
     }
 
@@ -85,12 +86,13 @@ impl MultiPaxos {
         self.known_leader()?;
         // A node that does not hear the leader itself catches up from its neighbours.
         let heartbeats = &self.heartbeats;
-        let reported = heartbeats
+        let reported_indexes = heartbeats
             .peers()
             .map(|peer| heartbeats.highest_reported_chosen(peer));
-        let announced = reported.fold(self.leader_chosen, Index::max);
+        let announced_index = reported_indexes.fold(self.leader_chosen, Index::max);
         let has_reports = heartbeats.peers().any(|peer| self.is_responsive(peer));
-        let is_known = announced > Index::ZERO || has_reports || !self.config.options.elections;
-        is_known.then_some(announced.max(self.chosen))
+        let is_known =
+            announced_index > Index::ZERO || has_reports || !self.config.options.elections;
+        is_known.then_some(announced_index.max(self.chosen))
     }
 }

@@ -26,8 +26,8 @@ const ONE_VALUE: usize = 1;
 const PROMISE_KEPT: usize = 2;
 const QUORUM_PROMISED: usize = 3;
 const QUORUM_ACCEPTED: usize = 4;
-const HOLES: usize = 5;
-const MEMBERS: usize = 6;
+const HOLES_HOLD_NOOPS: usize = 5;
+const REPORTED_MEMBERS_CHOSEN: usize = 6;
 const DURABLE_RECOVERED: usize = 7;
 const SAME_MEMBERSHIP: usize = 8;
 
@@ -116,33 +116,33 @@ impl MultiPaxosInvariants {
     }
 
     fn voter_range(&self, slot: Index) -> &VoterRange {
-        let after = self
+        let next_position = self
             .voter_ranges
             .partition_point(|voter_range| voter_range.from <= slot);
-        &self.voter_ranges[after - 1]
+        &self.voter_ranges[next_position - 1]
     }
 
-    fn add_voter_range(&mut self, entry: Index, from: Index, membership: &Membership) {
+    fn add_voter_range(&mut self, entry_index: Index, from_slot: Index, membership: &Membership) {
         let Ok(voters) = Members::new(membership.voters.iter().map(|member| member.node)) else {
             return;
         };
-        let mut tally = Tally::EMPTY;
+        let mut voter_set = Tally::EMPTY;
         for voter in voters.iter() {
-            tally.add(&self.members, voter);
+            voter_set.add(&self.members, voter);
         }
         let quorums = group::quorums(voters, &self.options);
         let position = self
             .voter_ranges
-            .partition_point(|voter_range| voter_range.from < from);
+            .partition_point(|voter_range| voter_range.from < from_slot);
         if self
             .voter_ranges
             .get(position)
-            .is_none_or(|voter_range| voter_range.from > from)
+            .is_none_or(|voter_range| voter_range.from > from_slot)
         {
             let voter_range = VoterRange {
-                entry,
-                from,
-                voters: tally,
+                entry: entry_index,
+                from: from_slot,
+                voters: voter_set,
                 phase1: quorums.phase1_size(),
                 phase2: quorums.phase2_size(),
             };
@@ -177,13 +177,13 @@ impl MultiPaxosInvariants {
     ) -> Result<(), Violation> {
         for (index, value) in entry_digests(run) {
             let vote = self.votes.entry((index, ballot));
-            let existing = vote
+            let existing_value = vote
                 .or_insert(Vote {
                     value,
                     acceptors: Tally::EMPTY,
                 })
                 .value;
-            self.check(ONE_VALUE, existing == value, || {
+            self.check(ONE_VALUE, existing_value == value, || {
                 format!("slot {index} has two values under ballot {ballot}, one of them at {node}")
             })?;
         }
@@ -204,8 +204,9 @@ impl MultiPaxosInvariants {
     fn check_promise(&mut self, node: NodeId, ballot: Ballot, run: &Run) -> Result<(), Violation> {
         let promised = self.promised.get(&node).copied().unwrap_or_default();
         for (index, _) in entry_digests(run) {
-            let existing = self.votes.get(&(index, ballot));
-            let is_repeat = existing.is_some_and(|vote| vote.acceptors.has(&self.members, node));
+            let existing_vote = self.votes.get(&(index, ballot));
+            let is_repeat =
+                existing_vote.is_some_and(|vote| vote.acceptors.has(&self.members, node));
             self.check(PROMISE_KEPT, is_repeat || ballot >= promised, || {
                 format!("node {node} accepted {index} under {ballot} after promising {promised}")
             })?;
@@ -224,10 +225,11 @@ impl MultiPaxosInvariants {
         let promisers = self.promisers.get(&ballot).copied().unwrap_or_default();
         for slot in [run.first(), run.last()] {
             let voter_range = self.voter_range(slot);
-            let (count, required) = (promisers.common(voter_range.voters), voter_range.phase1);
-            self.check(QUORUM_PROMISED, count >= required, || {
+            let (promise_count, required_count) =
+                (promisers.common(voter_range.voters), voter_range.phase1);
+            self.check(QUORUM_PROMISED, promise_count >= required_count, || {
                 format!(
-                    "node {node} proposes {slot} under {ballot}, which {count} disks have promised"
+                    "node {node} proposes {slot} under {ballot}, which {promise_count} disks have promised"
                 )
             })?;
         }
@@ -237,8 +239,8 @@ impl MultiPaxosInvariants {
     /// No two applications are given different values for the same slot.
     fn check_agreement(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
         for (index, value) in entry_digests(run) {
-            let existing = *self.delivered_values.entry(index).or_insert(value);
-            self.check(AGREEMENT, existing == value, || {
+            let existing_value = *self.delivered_values.entry(index).or_insert(value);
+            self.check(AGREEMENT, existing_value == value, || {
                 format!("node {node} delivered a value in slot {index} that differs from an earlier delivery")
             })?;
         }
@@ -265,7 +267,7 @@ impl MultiPaxosInvariants {
     fn check_reported_members(
         &mut self,
         node: NodeId,
-        entry: Index,
+        entry_index: Index,
         members: &Membership,
     ) -> Result<(), Violation> {
         let mut voters = Tally::EMPTY;
@@ -275,16 +277,18 @@ impl MultiPaxosInvariants {
         let voter_range = self
             .voter_ranges
             .iter()
-            .find(|voter_range| voter_range.entry == entry);
+            .find(|voter_range| voter_range.entry == entry_index);
         // A membership from a snapshot comes with the snapshot's index, not with its entry's.
         let has_same_voters = |voter_range: &VoterRange| voter_range.voters == voters;
         let is_valid = voter_range.map_or_else(
             || self.voter_ranges.iter().any(has_same_voters),
             has_same_voters,
         );
-        let is_guess = entry == Index::ZERO && self.replaced_nodes.contains(&node);
-        self.check(MEMBERS, is_valid || is_guess, || {
-            format!("node {node} reported a membership in {entry} that was never chosen there")
+        let is_guess = entry_index == Index::ZERO && self.replaced_nodes.contains(&node);
+        self.check(REPORTED_MEMBERS_CHOSEN, is_valid || is_guess, || {
+            format!(
+                "node {node} reported a membership in {entry_index} that was never chosen there"
+            )
         })
     }
 
@@ -307,11 +311,17 @@ impl MultiPaxosInvariants {
         let (_, newest) = state.group.newest();
         let decided_by = Index(state.chosen.next().0.saturating_sub(self.options.alpha));
         for (index, members) in [(decided_by, &in_force), (state.chosen, newest)] {
-            let chosen = self.memberships.range(..=index).next_back();
-            let chosen = chosen.map(|(_, members)| members.clone());
-            self.check(SAME_MEMBERSHIP, chosen.as_ref() == Some(members), || {
-                format!("node {node} has {members:?} at {index}, and the log has {chosen:?}")
-            })?;
+            let chosen_members = self.memberships.range(..=index).next_back();
+            let chosen_members = chosen_members.map(|(_, members)| members.clone());
+            self.check(
+                SAME_MEMBERSHIP,
+                chosen_members.as_ref() == Some(members),
+                || {
+                    format!(
+                        "node {node} has {members:?} at {index}, and the log has {chosen_members:?}"
+                    )
+                },
+            )?;
         }
         Ok(())
     }
@@ -351,7 +361,7 @@ impl MultiPaxosInvariants {
             *first_new_slot = (*first_new_slot).min(run.first());
         }
         let (last_recovered_slot, first_new_slot) = (*last_recovered_slot, *first_new_slot);
-        self.check(HOLES, last_recovered_slot < first_new_slot, || {
+        self.check(HOLES_HOLD_NOOPS, last_recovered_slot < first_new_slot, || {
             format!("node {node}, under {ballot}: a new command in {first_new_slot}, before {last_recovered_slot}")
         })
     }
@@ -372,15 +382,15 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
 
     fn new(config: &Config) -> Self {
         let initial_members = config.members.nodes();
-        let others = (1..)
+        let other_nodes = (1..)
             .map(NodeId)
             .filter(|node| !initial_members.contains(node));
         let members = initial_members
             .iter()
             .copied()
-            .chain(others)
+            .chain(other_nodes)
             .take(Members::MAX);
-        let mut history = Self {
+        let mut invariants = Self {
             members: Members::new(members).expect("a configuration names voters"),
             options: config.options.clone(),
             voter_ranges: vec![],
@@ -395,8 +405,8 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
             compared_versions: BTreeMap::new(),
             check_counts: [0; 9],
         };
-        history.add_voter_range(Index::ZERO, Index::ZERO, &config.members);
-        history
+        invariants.add_voter_range(Index::ZERO, Index::ZERO, &config.members);
+        invariants
     }
 
     fn durable(&mut self, node: NodeId, record: &Record) -> Result<(), Violation> {
@@ -427,8 +437,8 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
             }
             Record::Kept { ballot, run } => {
                 for (index, value) in entry_digests(run) {
-                    let existing = self.votes.get(&(index, *ballot));
-                    let is_repeat = existing.is_some_and(|vote| {
+                    let existing_vote = self.votes.get(&(index, *ballot));
+                    let is_repeat = existing_vote.is_some_and(|vote| {
                         vote.value == value && vote.acceptors.has(&self.members, node)
                     });
                     self.check(PROMISE_KEPT, is_repeat, || {

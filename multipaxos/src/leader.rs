@@ -128,11 +128,11 @@ impl Leader {
     fn quorum_accepted_index(&self, quorum_size: usize) -> Index {
         // Groups are small, so the quadratic scan is faster than sorting.
         let accepted_indexes = || {
-            let others = self.windows.iter().filter(|window| window.is_voter);
+            let voter_windows = self.windows.iter().filter(|window| window.is_voter);
             let own_durable = self.is_voter.then_some(self.persisted_index);
             own_durable
                 .into_iter()
-                .chain(others.map(|window| window.accepted_through))
+                .chain(voter_windows.map(|window| window.accepted_through))
         };
         let has_quorum = |reached: &Index| {
             accepted_indexes().filter(|other| other >= reached).count() >= quorum_size
@@ -174,7 +174,7 @@ impl MultiPaxos {
     /// proposal limit.
     #[cold]
     pub(crate) fn recover_slots(&mut self, effects: &mut Effects<Self>) {
-        let limit = self.proposal_limit();
+        let slot_limit = self.proposal_limit();
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -183,7 +183,7 @@ impl MultiPaxos {
             leader.promises.highest_accepted.last(),
         );
         leader.last_recovered = leader.last_recovered.max(last_reported);
-        let last = last_reported.min(limit);
+        let last = last_reported.min(slot_limit);
         let mut reported_runs = Vec::new();
         leader
             .promises
@@ -194,17 +194,17 @@ impl MultiPaxos {
         }
         // Every phase 1 quorum intersects every phase 2 quorum. If no promise reports a slot, no
         // lower ballot can have chosen a value for it, so a no-op is safe.
-        let mut next = first;
+        let mut next_slot = first;
         let mut recovered_runs = Vec::new();
         for run in reported_runs {
-            if next < run.first() {
-                recovered_runs.push(self.noops(next, run.first()));
+            if next_slot < run.first() {
+                recovered_runs.push(self.noops(next_slot, run.first()));
             }
-            next = run.last().next();
+            next_slot = run.last().next();
             recovered_runs.push(run);
         }
-        if next <= last {
-            recovered_runs.push(self.noops(next, last.next()));
+        if next_slot <= last {
+            recovered_runs.push(self.noops(next_slot, last.next()));
         }
         if planted!(self.config.options, HoleFilledWithCommand) {
             self.plant_commands(&mut recovered_runs);
@@ -227,8 +227,11 @@ impl MultiPaxos {
     }
 
     /// A planted bug.
-    fn plant_commands(&self, recovered: &mut [Run]) {
-        for run in recovered.iter_mut().filter(|r| r.kind() == EntryKind::Noop) {
+    fn plant_commands(&self, recovered_runs: &mut [Run]) {
+        for run in recovered_runs
+            .iter_mut()
+            .filter(|r| r.kind() == EntryKind::Noop)
+        {
             if run.epoch() == self.promised.into() {
                 let mut commands = Commands::default();
                 (0..run.count()).for_each(|_| commands.push(b"a new command"));
@@ -335,7 +338,7 @@ impl MultiPaxos {
     /// Combines the proposals of this batch into one run, up to the proposal limit.
     #[inline]
     fn accept_proposed(&mut self, effects: &mut Effects<Self>) {
-        let (epoch, limit): (Epoch, _) = (self.promised.into(), self.proposal_limit());
+        let (epoch, slot_limit): (Epoch, _) = (self.promised.into(), self.proposal_limit());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -344,23 +347,23 @@ impl MultiPaxos {
         if leader.promises.highest_accepted.last() > leader.last_proposed {
             return self.recover_slots(effects);
         }
-        let mut last = leader.last_proposed;
+        let mut last_slot = leader.last_proposed;
         let mut batch = Commands::default();
         while let Some(PendingProposal::Commands(token, commands)) =
             leader.pending_proposals.front()
         {
-            let (first, count) = (last.next(), commands.count() as u64);
-            if last.0 + count > limit.0 {
+            let (first_slot, count) = (last_slot.next(), commands.count() as u64);
+            if last_slot.0 + count > slot_limit.0 {
                 break;
             }
-            last.0 += count;
+            last_slot.0 += count;
             if let Some(token) = *token {
                 // The event reports only the leader's in-memory state, so it need not wait for the
                 // write.
                 effects.emit_early(
                     Event::Appended {
                         token,
-                        first,
+                        first: first_slot,
                         epoch,
                     },
                     Early::Authority(self.promise_record.lsn()),
@@ -372,7 +375,7 @@ impl MultiPaxos {
                 batch.append(commands);
             }
         }
-        let first = leader.last_proposed.next();
+        let first_slot = leader.last_proposed.next();
         // A batch that exceeds the slots left to this leader never gets slots, and must not block
         // the no-ops.
         let has_placeable = leader
@@ -380,21 +383,21 @@ impl MultiPaxos {
             .front()
             .is_some_and(|front| match front {
                 PendingProposal::Commands(_, commands) => {
-                    last.0 + commands.count() as u64 <= leader.last_allowed.0
+                    last_slot.0 + commands.count() as u64 <= leader.last_allowed.0
                 }
                 PendingProposal::Members(..) => true,
             });
-        let needs_noops = leader.fill_through > last && !has_placeable;
+        let needs_noops = leader.fill_through > last_slot && !has_placeable;
         if !batch.is_empty() {
             let place = Place {
-                first,
+                first: first_slot,
                 epoch,
                 ..Place::default()
             };
             self.accept_locally(batch.place(place), effects);
         }
-        if (has_placeable || needs_noops) && last < limit {
-            self.accept_change_or_noops(needs_noops, limit, effects);
+        if (has_placeable || needs_noops) && last_slot < slot_limit {
+            self.accept_change_or_noops(needs_noops, slot_limit, effects);
         }
     }
 
@@ -403,17 +406,17 @@ impl MultiPaxos {
     fn accept_change_or_noops(
         &mut self,
         needs_noops: bool,
-        limit: Index,
+        slot_limit: Index,
         effects: &mut Effects<Self>,
     ) {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let next = leader.last_proposed.next();
+        let next_slot = leader.last_proposed.next();
         if needs_noops {
-            let noop_limit = Index(next.0.saturating_add(NOOPS_MAX));
-            let end = leader.fill_through.min(limit).next().min(noop_limit);
-            let noops = self.noops(next, end);
+            let noop_limit = Index(next_slot.0.saturating_add(NOOPS_MAX));
+            let end = leader.fill_through.min(slot_limit).next().min(noop_limit);
+            let noops = self.noops(next_slot, end);
             return self.accept_locally(noops, effects);
         }
         let is_change =
@@ -422,7 +425,7 @@ impl MultiPaxos {
             leader.pending_proposals.pop_front_if(is_change)
         {
             let place = Place {
-                first: next,
+                first: next_slot,
                 epoch: self.promised.into(),
                 kind: EntryKind::Membership,
                 ..Place::default()
@@ -451,12 +454,12 @@ impl MultiPaxos {
             // Reads may have been waiting for promises that have now arrived.
             return self.serve_reads(effects);
         }
-        let mut bytes = 0;
+        let mut chosen_bytes = 0;
         self.slots
             .for_each_run(self.chosen.next(), quorum_index, |_, run| {
-                bytes += run.payload_bytes();
+                chosen_bytes += run.payload_bytes();
             });
-        leader.unchosen_bytes = leader.unchosen_bytes.saturating_sub(bytes);
+        leader.unchosen_bytes = leader.unchosen_bytes.saturating_sub(chosen_bytes);
         self.mark_chosen_through(quorum_index);
         if self.membership_changed {
             self.sync_acceptors();

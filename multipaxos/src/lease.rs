@@ -37,12 +37,12 @@ impl Options {
     /// clock is slow by the maximum drift, and an acceptor's is fast by as much.
     #[must_use]
     pub fn lease_trusted(&self) -> Option<Duration> {
-        let drift = u32::from(self.clock_drift_percent.min(99));
+        let drift_percent = u32::from(self.clock_drift_percent.min(99));
         self.lease.map(|lease| {
             if planted!(self, LeaseWithoutBound) {
-                return lease * (100 + 8 * drift) / 100;
+                return lease * (100 + 8 * drift_percent) / 100;
             }
-            lease * (100 - drift) / (100 + drift)
+            lease * (100 - drift_percent) / (100 + drift_percent)
         })
     }
 }
@@ -156,18 +156,18 @@ impl MultiPaxos {
         }
     }
 
-    /// Whether a lease granted by this node forbids promising `ballot`. `released` is the ballot,
+    /// Whether a lease granted by this node forbids promising `ballot`. `released_ballot` is the ballot,
     /// if any, whose leader gave up its lease to transfer leadership to this candidate.
     pub(crate) fn lease_forbids_promise(
         &self,
         now: Time,
         ballot: Ballot,
-        released: Ballot,
+        released_ballot: Ballot,
     ) -> bool {
         self.lease_grant.is_some_and(|grant| {
             let is_allowed = grant.expires_at <= now
                 || grant.holder.node == ballot.node
-                || grant.holder == released;
+                || grant.holder == released_ballot;
             !is_allowed && !planted!(self.config.options, LeaseNotKept)
         })
     }

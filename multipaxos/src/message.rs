@@ -142,16 +142,16 @@ pub enum Message {
 /// Like the derived implementation, but strips the extra bits from round numbers.
 impl fmt::Debug for Message {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        macro_rules! plain {
+        macro_rules! debug_variants {
             ($($variant:ident { $($field:ident),* })*) => {
                 match self {
                     Self::Heartbeat { round } => {
-                        let mut shown = f.debug_struct("Heartbeat");
-                        shown.field("round", &settings_check::round_number(*round));
+                        let mut debug_struct = f.debug_struct("Heartbeat");
+                        debug_struct.field("round", &settings_check::round_number(*round));
                         if rest::is_offer(*round) {
-                            shown.field("rest", &format_args!("offered"));
+                            debug_struct.field("rest", &format_args!("offered"));
                         }
-                        shown.finish()
+                        debug_struct.finish()
                     }
                     Self::Alive { round, promised, leader, chosen }
                         if rest::is_acceptance(*round) =>
@@ -171,7 +171,7 @@ impl fmt::Debug for Message {
                 }
             };
         }
-        plain! {
+        debug_variants! {
             Prepare { ballot, after, released }
             Promise { ballot, page }
             Trimmed { ballot, through }

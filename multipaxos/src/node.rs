@@ -134,7 +134,7 @@ impl Protocol for MultiPaxos {
             Input::Timer(Timer::Campaign) => self.on_campaign_due(now, effects),
             Input::Durable(lsn) => self.on_durable(lsn, effects),
             Input::Unreachable(node) => self.on_unreachable(node, effects),
-            Input::Reclaim(before) => self.on_reclaim(before, effects),
+            Input::Reclaim(before_lsn) => self.on_reclaim(before_lsn, effects),
         }
     }
 
@@ -177,9 +177,9 @@ impl MultiPaxos {
             return;
         }
         // Heartbeats from a removed node that is still running must not wake the group.
-        let is_removed =
+        let is_from_removed_node =
             matches!(message, Message::Heartbeat { .. }) && !self.heartbeats.has_peer(from);
-        if self.quiesce_after_rounds.is_some() && !is_removed {
+        if self.quiesce_after_rounds.is_some() && !is_from_removed_node {
             self.unquiesce_on_message(&message, effects);
         }
         if let Some(ballot) = message.leader_ballot()

@@ -70,8 +70,8 @@ impl Promises {
 
     /// The nodes whose promises are incomplete, with the last slot that each has reported.
     pub(crate) fn incomplete_acceptors(&self) -> impl Iterator<Item = (NodeId, Index)> + '_ {
-        let missing = self.acceptors.iter().filter(|acceptor| !acceptor.complete);
-        missing.map(|acceptor| (acceptor.peer, acceptor.reported_through))
+        let incomplete = self.acceptors.iter().filter(|acceptor| !acceptor.complete);
+        incomplete.map(|acceptor| (acceptor.peer, acceptor.reported_through))
     }
 
     /// Whether the complete promises, plus `own_promise`, form a phase 1 quorum in every
@@ -126,15 +126,17 @@ impl Promises {
         })
     }
 
-    /// Merges a page's entries from slot `first` on, keeping the highest ballot in each slot.
+    /// Merges a page's entries from slot `first_slot` on, keeping the highest ballot in each slot.
     ///
     /// Entries that the sender knows to be chosen count as accepted under `own_ballot`, the
     /// candidate's ballot, which beats all others. This is needed because a node stores a learned
     /// entry under the ballot that first proposed it, not the one that chose it.
-    pub(crate) fn merge(&mut self, page: &Page, first: Index, own_ballot: Ballot) {
+    pub(crate) fn merge(&mut self, page: &Page, first_slot: Index, own_ballot: Ballot) {
         for (ballot, run) in &page.accepted {
-            let first_unchosen = page.chosen.min(run.last()).next().max(first);
-            let chosen_part = run.cut(first..first_unchosen).map(|run| (own_ballot, run));
+            let first_unchosen = page.chosen.min(run.last()).next().max(first_slot);
+            let chosen_part = run
+                .cut(first_slot..first_unchosen)
+                .map(|run| (own_ballot, run));
             let unchosen_part = run
                 .cut(first_unchosen..run.last().next())
                 .map(|run| (*ballot, run));
@@ -144,9 +146,9 @@ impl Promises {
         }
     }
 
-    /// Discards the reported entries, once all of them up to `last` have been proposed again.
-    pub(crate) fn discard_recovered(&mut self, last: Index) {
-        self.highest_accepted = Slots::with_base(last, Epoch::ZERO);
+    /// Discards the reported entries, once all of them up to `last_slot` have been proposed again.
+    pub(crate) fn discard_recovered(&mut self, last_slot: Index) {
+        self.highest_accepted = Slots::with_base(last_slot, Epoch::ZERO);
     }
 
     /// A planted bug: keeps only the promise with the highest ballot, instead of merging per slot.

@@ -133,9 +133,9 @@ impl MultiPaxos {
         let Role::Leader(leader) = &mut self.role else {
             return false;
         };
-        let offers = leader.quiescence.offers(is_idle, idle_rounds);
-        leader.quiescence.heartbeat(round, offers);
-        offers
+        let offers_to_quiesce = leader.quiescence.offers(is_idle, idle_rounds);
+        leader.quiescence.heartbeat(round, offers_to_quiesce);
+        offers_to_quiesce
     }
 
     /// Quiesces if all followers have accepted or are unresponsive, and the leader and those that accepted
@@ -253,7 +253,10 @@ impl MultiPaxos {
         round: u64,
         effects: &mut Effects<Self>,
     ) {
-        if self.leader.node == from && self.quiesced_round.is_some_and(|accepted| round > accepted)
+        if self.leader.node == from
+            && self
+                .quiesced_round
+                .is_some_and(|accepted_round| round > accepted_round)
         {
             self.wake_follower(effects);
         }

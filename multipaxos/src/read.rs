@@ -63,10 +63,10 @@ impl Reads {
 
     /// Starts a round if a new read needs one, a retry is due, or the lease is to be renewed.
     #[inline]
-    fn begin_round(&mut self, renew: bool) -> Option<u64> {
+    fn begin_round(&mut self, renews_lease: bool) -> Option<u64> {
         let must_repeat = core::mem::take(&mut self.must_repeat);
         let has_new_reads = self.waiting.back().is_some_and(|read| read.round.is_none());
-        if !has_new_reads && !must_repeat && !renew {
+        if !has_new_reads && !must_repeat && !renews_lease {
             return None;
         }
         self.round += 1;
@@ -122,8 +122,8 @@ impl MultiPaxos {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let renew = core::mem::take(&mut leader.lease.renewal_due);
-        let Some(round) = leader.reads.begin_round(renew) else {
+        let renews_lease = core::mem::take(&mut leader.lease.renewal_due);
+        let Some(round) = leader.reads.begin_round(renews_lease) else {
             return;
         };
         let requests_lease = leader.lease.begin_round(round, now, trusted_duration);
@@ -178,18 +178,21 @@ impl MultiPaxos {
                         .contains(window.peer)
                         .then(|| round_of(window))
                 };
-                let others = leader.windows.iter().filter_map(voter_round);
+                let peer_rounds = leader.windows.iter().filter_map(voter_round);
                 let own_round = configuration.contains(node).then_some(own_round);
-                highest_quorum_round(others.chain(own_round), configuration.quorums.phase2_size())
+                highest_quorum_round(
+                    peer_rounds.chain(own_round),
+                    configuration.quorums.phase2_size(),
+                )
             });
             rounds.min().unwrap_or(0)
         };
-        let (confirmed, granted) = (
+        let (confirmed_round, granted_round) = (
             quorum_round(|w| w.confirmed_round),
             quorum_round(|w| w.granted_round),
         );
-        leader.reads.confirmed_round = confirmed;
-        leader.lease.grant(granted);
+        leader.reads.confirmed_round = confirmed_round;
+        leader.lease.grant(granted_round);
         self.serve_reads(effects);
     }
 

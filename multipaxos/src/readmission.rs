@@ -57,8 +57,8 @@ impl MultiPaxos {
             return Ok(());
         }
         let forgotten_through = self.group.forgotten_through();
-        let initial_members = forgotten_through.map(|last| (&self.config.members, last));
-        for (members, last) in self.group.earlier_memberships().chain(initial_members) {
+        let initial_members = forgotten_through.map(|last_slot| (&self.config.members, last_slot));
+        for (members, last_slot) in self.group.earlier_memberships().chain(initial_members) {
             let voters = voter_ids(members);
             if voters
                 .iter()
@@ -66,33 +66,35 @@ impl MultiPaxos {
             {
                 continue;
             }
-            let uninformed = &self.uninformed_nodes(&current_nodes, &next_nodes, last) & &voters;
-            if uninformed.len() >= self.smaller_quorum_size(&voters) {
-                let lagging = uninformed.intersection(&current_nodes).next();
+            let uninformed_nodes =
+                &self.uninformed_nodes(&current_nodes, &next_nodes, last_slot) & &voters;
+            if uninformed_nodes.len() >= self.smaller_quorum_size(&voters) {
+                let lagging_node = uninformed_nodes.intersection(&current_nodes).next();
                 return Err(
-                    lagging.map_or(Reason::Impossible, |node| Reason::TooFarBehind {
+                    lagging_node.map_or(Reason::Impossible, |node| Reason::TooFarBehind {
                         node: *node,
                     }),
                 );
             }
         }
-        let Some(last) = forgotten_through else {
+        let Some(last_slot) = forgotten_through else {
             return Ok(());
         };
-        let uninformed = self.uninformed_nodes(&current_nodes, &next_nodes, last);
-        let voters = &uninformed | &voter_ids(self.group.newest().1);
+        let uninformed_nodes = self.uninformed_nodes(&current_nodes, &next_nodes, last_slot);
+        let voters = &uninformed_nodes | &voter_ids(self.group.newest().1);
         let known_memberships = self.group.history().map(|(_, members)| members);
         let is_readmission = known_memberships
             .chain([&self.config.members])
             .any(|members| {
-                let mut added = next_nodes.difference(&current_nodes);
-                added.any(|node| members.find(*node).is_some())
+                let mut added_nodes = next_nodes.difference(&current_nodes);
+                added_nodes.any(|node| members.find(*node).is_some())
             });
         // If all of them are blank, they are most likely new nodes, which a single-node group may
         // add together.
-        match uninformed.intersection(&current_nodes).next() {
+        match uninformed_nodes.intersection(&current_nodes).next() {
             Some(node)
-                if is_readmission || uninformed.len() >= self.smaller_quorum_size(&voters) =>
+                if is_readmission
+                    || uninformed_nodes.len() >= self.smaller_quorum_size(&voters) =>
             {
                 Err(Reason::TooFarBehind { node: *node })
             }
@@ -101,29 +103,31 @@ impl MultiPaxos {
     }
 
     /// The nodes of `next_nodes` that are blank, or uninformed about an earlier configuration that
-    /// ended at slot `last`.
+    /// ended at slot `last_slot`.
     fn uninformed_nodes(
         &self,
         current_nodes: &BTreeSet<NodeId>,
         next_nodes: &BTreeSet<NodeId>,
-        last: Index,
+        last_slot: Index,
     ) -> BTreeSet<NodeId> {
         let mut remaining_nodes = current_nodes.intersection(next_nodes);
-        let ballot = match remaining_nodes.all(|node| self.is_informed(*node, Ballot::ZERO, last)) {
-            // No remaining member can still lead with that configuration, so no promise is needed.
-            true => Ballot::ZERO,
-            false => self.promised,
+        let ballot =
+            match remaining_nodes.all(|node| self.is_informed(*node, Ballot::ZERO, last_slot)) {
+                // No remaining member can still lead with that configuration, so no promise is needed.
+                true => Ballot::ZERO,
+                false => self.promised,
+            };
+        let is_informed_member = |node: &NodeId| {
+            current_nodes.contains(node) && self.is_informed(*node, ballot, last_slot)
         };
-        let informed =
-            |node: &NodeId| current_nodes.contains(node) && self.is_informed(*node, ballot, last);
-        let uninformed = next_nodes.iter().filter(|node| !informed(node));
+        let uninformed = next_nodes.iter().filter(|node| !is_informed_member(node));
         uninformed.copied().collect()
     }
 
-    /// Whether `node` has promised `ballot`, and knows everything up to `last` as chosen.
-    fn is_informed(&self, node: NodeId, ballot: Ballot, last: Index) -> bool {
-        let last = last.max(self.group.admission_index(node));
-        node == self.config.node || self.heartbeats.has_reported(node, ballot, last)
+    /// Whether `node` has promised `ballot`, and knows everything up to `last_slot` as chosen.
+    fn is_informed(&self, node: NodeId, ballot: Ballot, last_slot: Index) -> bool {
+        let last_slot = last_slot.max(self.group.admission_index(node));
+        node == self.config.node || self.heartbeats.has_reported(node, ballot, last_slot)
     }
 
     /// The smaller of the two quorum sizes for these voters.

@@ -35,26 +35,26 @@ pub(crate) struct WalMarks {
 }
 
 impl WalMarks {
-    /// Notes that the newest record, `lsn`, holds slots up to `last`.
+    /// Notes that the newest record, `lsn`, holds slots up to `last_slot`.
     #[inline]
-    pub(crate) fn record_write(&mut self, lsn: Lsn, last: Index, bytes: usize) {
+    pub(crate) fn record_write(&mut self, lsn: Lsn, last_slot: Index, bytes: usize) {
         self.bytes_since_mark += bytes;
         let exceeds_interval = |(mark_lsn, _): &(Lsn, Index)| {
             self.bytes_since_mark > MARK_INTERVAL_BYTES
                 || mark_lsn.0 + MARK_INTERVAL_RECORDS <= lsn.0
         };
         // In a long log, additional marks would only displace the older ones.
-        let is_due = last.0 >= self.latest_mark_start.0 + MARK_INTERVAL_SLOTS
+        let is_due = last_slot.0 >= self.latest_mark_start.0 + MARK_INTERVAL_SLOTS
             || (self.marks.back().is_some_and(exceeds_interval)
                 && self.marks.len() < MARKS_MAX / 4);
         match self.marks.back_mut() {
             // No new mark is needed if an earlier record must be retained as long, or nearly as
             // long.
-            Some((_, marked_index)) if *marked_index >= last => {}
-            Some((_, marked_index)) if !is_due => *marked_index = last,
+            Some((_, marked_index)) if *marked_index >= last_slot => {}
+            Some((_, marked_index)) if !is_due => *marked_index = last_slot,
             _ => {
-                (self.latest_mark_start, self.bytes_since_mark) = (last, bytes);
-                self.marks.push_back((lsn, last));
+                (self.latest_mark_start, self.bytes_since_mark) = (last_slot, bytes);
+                self.marks.push_back((lsn, last_slot));
                 if self.marks.len() > MARKS_MAX {
                     let pairs = self.marks.make_contiguous().chunks(2);
                     self.marks = pairs
@@ -65,10 +65,10 @@ impl WalMarks {
         }
     }
 
-    /// An upper bound on the slots stored in records before `before`.
-    fn last_slot_before(&self, before: Lsn) -> Index {
-        let earlier = self.marks.iter().rev().find(|(lsn, _)| *lsn < before);
-        earlier.map_or(Index::ZERO, |(_, last)| *last)
+    /// An upper bound on the slots stored in records before `before_lsn`.
+    fn last_slot_before(&self, before_lsn: Lsn) -> Index {
+        let earlier_mark = self.marks.iter().rev().find(|(lsn, _)| *lsn < before_lsn);
+        earlier_mark.map_or(Index::ZERO, |(_, last_slot)| *last_slot)
     }
 
     /// A lower bound on the records that hold slots beyond `base`. `None` if there are none.
@@ -79,16 +79,18 @@ impl WalMarks {
 }
 
 impl MultiPaxos {
-    /// Handles the storage's request to free the records before `before`, rewriting any that are
+    /// Handles the storage's request to free the records before `before_lsn`, rewriting any that are
     /// still needed.
-    pub(crate) fn on_reclaim(&mut self, before: Lsn, effects: &mut Effects<Self>) {
-        self.trim_through(self.wal_marks.last_slot_before(before));
-        let oldest = self.wal_marks.oldest_needed_lsn(self.slots.base());
-        let before = oldest.map_or(before, |oldest| oldest.min(before));
-        if before <= self.wal_marks.released_before {
+    pub(crate) fn on_reclaim(&mut self, before_lsn: Lsn, effects: &mut Effects<Self>) {
+        self.trim_through(self.wal_marks.last_slot_before(before_lsn));
+        let oldest_needed_lsn = self.wal_marks.oldest_needed_lsn(self.slots.base());
+        let before_lsn = oldest_needed_lsn.map_or(before_lsn, |oldest_needed_lsn| {
+            oldest_needed_lsn.min(before_lsn)
+        });
+        if before_lsn <= self.wal_marks.released_before {
             return;
         }
-        self.wal_marks.released_before = before;
+        self.wal_marks.released_before = before_lsn;
         // Lazy writes are enough: the old records are kept until the new ones are durable. These
         // are small, so rewrite them even if their old copies are not being released.
         if let Some(manifest) = &self.snapshot {
@@ -102,7 +104,7 @@ impl MultiPaxos {
             });
         }
         self.record_chosen(effects);
-        effects.release(before);
+        effects.release(before_lsn);
     }
 }
 
@@ -117,17 +119,16 @@ mod tests {
             for record in 1..=2_000 {
                 marks.record_write(Lsn(record), Index(record * slots_per_record), 0);
             }
-            let base = 1_000;
-            let oldest = marks
-                .oldest_needed_lsn(Index(base * slots_per_record))
+            let last_covered_record = 1_000;
+            let oldest_lsn = marks
+                .oldest_needed_lsn(Index(last_covered_record * slots_per_record))
                 .map(|lsn| lsn.0);
             // The next record must be retained, and only a few before it are.
-            let needed = base + 1;
+            let first_needed_record = last_covered_record + 1;
             assert!(
-                oldest.is_some_and(
-                    |oldest| oldest <= needed && oldest + 2 * MARK_INTERVAL_SLOTS > needed
-                ),
-                "{slots_per_record} slots a record: {oldest:?}"
+                oldest_lsn.is_some_and(|oldest_lsn| oldest_lsn <= first_needed_record
+                    && oldest_lsn + 2 * MARK_INTERVAL_SLOTS > first_needed_record),
+                "{slots_per_record} slots a record: {oldest_lsn:?}"
             );
             assert_eq!(
                 marks.oldest_needed_lsn(Index(2_000 * slots_per_record)),
@@ -138,16 +139,18 @@ mod tests {
 
     #[test]
     fn a_very_long_log_has_few_marks_and_releases_nothing_that_it_needs() {
-        let (mut marks, records) = (WalMarks::default(), 3 * MARKS_MAX as u64);
-        for record in 1..=records {
+        let (mut marks, record_count) = (WalMarks::default(), 3 * MARKS_MAX as u64);
+        for record in 1..=record_count {
             marks.record_write(Lsn(record), Index(record * 100), 0);
         }
         assert!(marks.marks.len() <= MARKS_MAX);
-        for base in 1..records {
-            let oldest = marks
-                .oldest_needed_lsn(Index(base * 100))
+        for last_covered_record in 1..record_count {
+            let oldest_lsn = marks
+                .oldest_needed_lsn(Index(last_covered_record * 100))
                 .expect("later slots are left");
-            assert!(oldest.0 <= base + 1 && oldest.0 + 32 > base);
+            assert!(
+                oldest_lsn.0 <= last_covered_record + 1 && oldest_lsn.0 + 32 > last_covered_record
+            );
         }
     }
 

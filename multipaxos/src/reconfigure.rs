@@ -28,16 +28,16 @@ impl MultiPaxos {
     /// Marks all slots up to `chosen` as chosen, and applies the membership entries among them.
     #[inline]
     pub(crate) fn mark_chosen_through(&mut self, chosen: Index) {
-        let first = self.chosen.next();
+        let first_slot = self.chosen.next();
         self.chosen = chosen;
         let (group, options) = (&mut self.group, &self.config.0.options);
-        let mut changed = false;
+        let mut has_changed = false;
         self.slots
-            .for_each_membership(first, chosen, |entry, members| {
-                Arc::make_mut(group).record_membership(entry, members, options);
-                changed = true;
+            .for_each_membership(first_slot, chosen, |entry_index, members| {
+                Arc::make_mut(group).record_membership(entry_index, members, options);
+                has_changed = true;
             });
-        if changed {
+        if has_changed {
             // Announce the new membership even if the previous change has not settled.
             (self.membership_changed, self.handover_index) = (true, None);
             self.update_admission();
@@ -54,15 +54,18 @@ impl MultiPaxos {
         Arc::make_mut(&mut self.group).retire_configurations(self.chosen);
         (self.membership_changed, self.configuration_ended) = (true, true);
         self.update_admission();
-        let next = self.group.current_configuration();
+        let next_configuration = self.group.current_configuration();
         // Without elections there are no heartbeats, and thus no progress reports.
         let has_heartbeats = self.config.options.elections;
         // A leader that removed itself responds to the operator even if it no longer leads.
-        let has_left =
-            self.own_membership_index == self.group.newest().0 && !next.contains(self.config.node);
+        let has_left = self.own_membership_index == self.group.newest().0
+            && !next_configuration.contains(self.config.node);
         let should_respond = matches!(self.role, Role::Leader(_)) || has_left;
-        if has_heartbeats && should_respond && *next.quorums.members() != former_voters {
-            self.handover_index = Some(next.first_slot.previous());
+        if has_heartbeats
+            && should_respond
+            && *next_configuration.quorums.members() != former_voters
+        {
+            self.handover_index = Some(next_configuration.first_slot.previous());
         }
     }
 
@@ -72,13 +75,14 @@ impl MultiPaxos {
     /// majority of the new voters has accepted the change, and with it every earlier entry
     /// [Ongaro14 §4].
     pub(crate) fn try_complete_handover(&mut self, effects: &mut Effects<Self>) {
-        let Some(last) = self.handover_index else {
+        let Some(handover_index) = self.handover_index else {
             return;
         };
-        let (node, next) = (self.config.node, self.group.current_configuration());
-        let has_all_slots =
-            |voter| voter == node || self.heartbeats.highest_reported_chosen(voter) >= last;
-        if !next.has_enough(next.quorums.phase2_size(), has_all_slots) {
+        let (node, configuration) = (self.config.node, self.group.current_configuration());
+        let has_all_slots = |voter| {
+            voter == node || self.heartbeats.highest_reported_chosen(voter) >= handover_index
+        };
+        if !configuration.has_enough(configuration.quorums.phase2_size(), has_all_slots) {
             return;
         }
         self.handover_index = None;
@@ -151,21 +155,21 @@ impl MultiPaxos {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let next = self.group.current_configuration();
+        let next_configuration = self.group.current_configuration();
         for window in &mut leader.windows {
-            window.is_voter = next.contains(window.peer);
+            window.is_voter = next_configuration.contains(window.peer);
         }
-        leader.is_voter = next.contains(node);
+        leader.is_voter = next_configuration.contains(node);
         leader.has_promise_quorum = leader.promises.has_all_quorums(&self.group, Some(node))
             || planted!(self.config.options, NewGroupNotAsked);
         leader.last_allowed = self.group.last_slot_as_voter(node);
         if !leader.has_promise_quorum {
             let lacks_quorum = |c: &&Configuration| !leader.promises.is_quorum(c, Some(node));
             let first_without_quorum = self.group.active().iter().find(lacks_quorum);
-            let limit = first_without_quorum.map_or(Index::ZERO, |configuration| {
+            let slot_limit = first_without_quorum.map_or(Index::ZERO, |configuration| {
                 configuration.first_slot.previous()
             });
-            leader.last_allowed = leader.last_allowed.min(limit);
+            leader.last_allowed = leader.last_allowed.min(slot_limit);
         }
         leader.fill_through = self.group.fill_through();
         leader.match_advanced = true;
@@ -201,7 +205,7 @@ impl MultiPaxos {
             let hint = self.known_leader();
             return Err(Reason::NotLeader { hint });
         };
-        let newest = self.group.newest();
+        let newest_membership = self.group.newest();
         let pending_index = leader.membership_index.max(leader.last_recovered);
         if pending_index > self.chosen {
             return Err(Reason::ChangePending {
@@ -209,24 +213,28 @@ impl MultiPaxos {
             });
         }
         if self.group.is_changing() || leader.transfer.is_some() {
-            return Err(Reason::ChangePending { index: newest.0 });
+            return Err(Reason::ChangePending {
+                index: newest_membership.0,
+            });
         }
-        let next = newest.1.changed(changes, |node| self.is_promotable(node))?;
-        self.check_added_nodes(&next)?;
-        match self.blocking_voter(&next) {
+        let next_members = newest_membership
+            .1
+            .changed(changes, |node| self.is_promotable(node))?;
+        self.check_added_nodes(&next_members)?;
+        match self.blocking_voter(&next_members) {
             Some(node) => Err(Reason::TooFarBehind { node }),
-            None => Ok(next),
+            None => Ok(next_members),
         }
     }
 
-    /// Returns a voter that makes `next` unsafe to adopt:
+    /// Returns a voter that makes `next_members` unsafe to adopt:
     ///
     /// - an unreachable voter, if the reachable ones are no quorum. Nothing could be chosen after
     ///   the change, not even its reversal.
     /// - a lagging voter, if lagging voters alone could elect a leader. The departing nodes may
     ///   hold the only other copies of the data, and will be shut down.
-    fn blocking_voter(&self, next: &Membership) -> Option<NodeId> {
-        let (options, voters) = (&self.config.options, &next.voters);
+    fn blocking_voter(&self, next_members: &Membership) -> Option<NodeId> {
+        let (options, voters) = (&self.config.options, &next_members.voters);
         let current_voters = &self.group.newest().1.voters;
         let has_same_voters = voters
             .iter()
@@ -236,7 +244,7 @@ impl MultiPaxos {
         if has_same_voters || !options.elections {
             return None;
         }
-        let next_configuration = Configuration::new(next, Index::ZERO, options);
+        let next_configuration = Configuration::new(next_members, Index::ZERO, options);
         let mut voters = voters.iter().map(|member| member.node);
         if !next_configuration.can_decide(|voter| self.is_responsive(voter)) {
             return voters.find(|voter| !self.is_responsive(*voter));

@@ -42,9 +42,9 @@ enum ChosenEvidence {
 }
 
 impl Recovery {
-    pub(crate) fn new(config: Config, boot: Boot, log_memory: usize) -> Self {
+    pub(crate) fn new(config: Config, boot: Boot, log_memory_max: usize) -> Self {
         let mut slots = Slots::default();
-        slots.eviction().set_bytes_max(log_memory);
+        slots.eviction().set_bytes_max(log_memory_max);
         Self {
             config,
             boot,
@@ -106,20 +106,20 @@ impl Recovery {
     /// released and rewritten later in the log. This record is then deferred until that one,
     /// because its slots may still hold values that were not chosen.
     fn note_chosen(&mut self, evidence: ChosenEvidence) {
-        let next = self.chosen.next();
+        let next_slot = self.chosen.next();
         let is_contiguous = match &evidence {
-            ChosenEvidence::Learned(run, _) => run.first() <= next,
+            ChosenEvidence::Learned(run, _) => run.first() <= next_slot,
             ChosenEvidence::Chosen(through) => {
-                *through <= self.slots.filled_through(next, *through)
+                *through <= self.slots.filled_through(next_slot, *through)
             }
         };
         match evidence {
             evidence if !is_contiguous || !self.deferred_evidence.is_empty() => {
-                let last = match &evidence {
+                let last_slot = match &evidence {
                     ChosenEvidence::Learned(run, _) => run.last(),
                     ChosenEvidence::Chosen(through) => *through,
                 };
-                self.deferred_through = self.deferred_through.max(last);
+                self.deferred_through = self.deferred_through.max(last_slot);
                 // Any number of records may come before the snapshot's, so keep no payloads.
                 let is_limited = self.slots.eviction().bytes_max() < usize::MAX;
                 self.deferred_evidence.push(match evidence {
@@ -137,20 +137,20 @@ impl Recovery {
         }
     }
 
-    /// Forgets that the slots from `first` on were chosen, because a later record accepts values in
+    /// Forgets that the slots from `first_slot` on were chosen, because a later record accepts values in
     /// them. That normally cannot happen. But the first release lost chosen entries at startup if
     /// the preceding snapshot's record had been rewritten. A group that lost them on all nodes has
     /// chosen other values since, and those count.
-    fn forget_chosen_from(&mut self, first: Index) {
-        if first <= self.chosen {
-            self.chosen = first.previous().max(self.slots.base());
+    fn forget_chosen_from(&mut self, first_slot: Index) {
+        if first_slot <= self.chosen {
+            self.chosen = first_slot.previous().max(self.slots.base());
         }
-        if first > self.deferred_through {
+        if first_slot > self.deferred_through {
             return;
         }
         self.deferred_evidence
             .retain_mut(|evidence| match evidence {
-                ChosenEvidence::Learned(run, _) => match run.cut(run.first()..first) {
+                ChosenEvidence::Learned(run, _) => match run.cut(run.first()..first_slot) {
                     Some(prefix) => {
                         *run = prefix;
                         true
@@ -158,7 +158,7 @@ impl Recovery {
                     None => false,
                 },
                 ChosenEvidence::Chosen(through) => {
-                    *through = first.previous().min(*through);
+                    *through = first_slot.previous().min(*through);
                     true
                 }
             });
@@ -166,8 +166,8 @@ impl Recovery {
 
     /// Stores accepted entries, except in chosen slots.
     fn put(&mut self, ballot: Ballot, run: &Run, lsn: Lsn) {
-        if let Some(rest) = run.cut(self.chosen.next()..run.last().next()) {
-            self.slots.put_written(ballot, rest, lsn);
+        if let Some(unchosen_run) = run.cut(self.chosen.next()..run.last().next()) {
+            self.slots.put_written(ballot, unchosen_run, lsn);
         }
     }
 
@@ -191,8 +191,8 @@ impl Recovery {
         };
         let snapshot_index = self.snapshot.as_ref().map_or(Index::ZERO, |m| m.index);
         self.slots
-            .for_each_membership(snapshot_index.next(), chosen, |entry, members| {
-                group.record_membership(entry, members, options);
+            .for_each_membership(snapshot_index.next(), chosen, |entry_index, members| {
+                group.record_membership(entry_index, members, options);
             });
         group.retire_configurations(chosen);
         group

@@ -12,7 +12,7 @@ use consensus_core::{
 };
 
 /// The chosen index is persisted every this many slots.
-const RECORD_CHOSEN_EVERY: u64 = 4_096;
+const RECORD_CHOSEN_INTERVAL_SLOTS: u64 = 4_096;
 /// Heartbeat rounds without a response before a fetch is retried.
 const FETCH_RETRY_ROUNDS: u8 = 2;
 /// Reminders without a response before a follower fetches instead. A leader of release 0.1.2
@@ -28,7 +28,7 @@ pub(crate) struct CatchUp {
     pub(crate) entries_arrived: bool,
     pub(crate) backoff: Backoff,
     /// Reminders sent to the leader since entries last arrived.
-    reminders: u8,
+    reminder_count: u8,
 }
 
 impl CatchUp {
@@ -37,7 +37,7 @@ impl CatchUp {
             fetched_after: None,
             entries_arrived: false,
             backoff: Backoff::new(FETCH_RETRY_ROUNDS),
-            reminders: 0,
+            reminder_count: 0,
         }
     }
 }
@@ -66,7 +66,7 @@ impl MultiPaxos {
                         false => effects.emit_early(Event::Committed(run), Early::QuorumHolds),
                     },
                 );
-        if self.chosen.0 - self.chosen_recorded.0 >= RECORD_CHOSEN_EVERY {
+        if self.chosen.0 - self.chosen_recorded.0 >= RECORD_CHOSEN_INTERVAL_SLOTS {
             self.record_chosen(effects);
         }
     }
@@ -95,7 +95,7 @@ impl MultiPaxos {
         // A peer's report is valid for one round only, because the peer may have failed since.
         let (peer_chosen, peer_ahead) = core::mem::take(&mut self.peer_ahead);
         if entries_arrived {
-            self.catch_up.reminders = 0;
+            self.catch_up.reminder_count = 0;
         }
         // Do not fetch from a leader that this node cannot hear.
         let is_leader_reachable = !self.config.options.elections
@@ -132,12 +132,12 @@ impl MultiPaxos {
         known_chosen: Index,
         effects: &mut Effects<Self>,
     ) {
-        if self.catch_up.reminders >= REMINDERS_MAX
+        if self.catch_up.reminder_count >= REMINDERS_MAX
             || !self.heartbeats.confirmed_by_leader(self.promised)
         {
             return self.fetch(peer, known_chosen, effects);
         }
-        self.catch_up.reminders += 1;
+        self.catch_up.reminder_count += 1;
         let (after, through) = (self.chosen, self.chosen);
         effects.send(self.promised.node, Message::Fetch { after, through });
     }
@@ -188,20 +188,20 @@ impl MultiPaxos {
             return;
         }
         let mut runs = Vec::new();
-        let (mut next, end) = (after.next(), through.min(self.chosen));
-        let mut budget = self.config.options.append_bytes_max;
-        while next <= end
-            && let Some(run) = self.slots.gather(next, end, budget)
-            && (runs.is_empty() || run.payload_bytes() <= budget)
+        let (mut next_slot, last_slot) = (after.next(), through.min(self.chosen));
+        let mut budget_bytes = self.config.options.append_bytes_max;
+        while next_slot <= last_slot
+            && let Some(run) = self.slots.gather(next_slot, last_slot, budget_bytes)
+            && (runs.is_empty() || run.payload_bytes() <= budget_bytes)
         {
-            budget -= run.payload_bytes().min(budget);
-            next = run.last().next();
+            budget_bytes -= run.payload_bytes().min(budget_bytes);
+            next_slot = run.last().next();
             runs.push(run);
         }
         if !runs.is_empty() {
             let chosen = self.chosen;
             effects.send(from, Message::Learn { runs, chosen });
-        } else if next <= end {
+        } else if next_slot <= last_slot {
             self.defer(from, Deferred::Fetch { after, through });
         }
     }
@@ -234,18 +234,18 @@ impl MultiPaxos {
     /// chosen prefix. They are durable on a quorum, so a lazy record is enough unless they replace
     /// other values: see [`deliver_chosen`](Self::deliver_chosen).
     pub(crate) fn learn(&mut self, run: Run, known_chosen: Index, effects: &mut Effects<Self>) {
-        let next = self.chosen.next();
-        if run.first() > next {
+        let next_slot = self.chosen.next();
+        if run.first() > next_slot {
             return;
         }
-        let Some(run) = run.cut(next..known_chosen.min(run.last()).next()) else {
+        let Some(run) = run.cut(next_slot..known_chosen.min(run.last()).next()) else {
             return;
         };
         // Record the chosen prefix first, so that recovery finds no gap before the learned run.
         if self.chosen_recorded < self.chosen {
             self.record_chosen(effects);
         }
-        let last = run.last();
+        let last_slot = run.last();
         let record = Record::Learned { run: run.clone() };
         let lsn = if self.slots.conflicts_with(&run) {
             let lsn = effects.persist(record);
@@ -254,9 +254,10 @@ impl MultiPaxos {
         } else {
             effects.persist_lazily(record)
         };
-        self.wal_marks.record_write(lsn, last, run.payload_bytes());
+        self.wal_marks
+            .record_write(lsn, last_slot, run.payload_bytes());
         self.slots.put_written(run.epoch().ballot(), run, lsn);
-        self.chosen_recorded = last;
-        self.mark_chosen_through(last);
+        self.chosen_recorded = last_slot;
+        self.mark_chosen_through(last_slot);
     }
 }

@@ -13,8 +13,8 @@ use consensus_core::{
 /// Reports that a request was definitely not executed. This depends on no disk write, so the
 /// application can look for the leader even while this node's disk hangs.
 pub(crate) fn reject(token: Option<Token>, reason: Reason, effects: &mut Effects<MultiPaxos>) {
-    let justification = Early::Authority(Lsn::ZERO);
-    effects.emit_early(Event::Rejected { token, reason }, justification);
+    let early_emit_reason = Early::Authority(Lsn::ZERO);
+    effects.emit_early(Event::Rejected { token, reason }, early_emit_reason);
 }
 
 impl Leader {
@@ -47,9 +47,9 @@ impl Leader {
                     token.map(Some)
                 }
             });
-        let proposals: Vec<_> = tokens.collect();
-        let reads = self.reads.take_all().into_iter().map(Some);
-        for token in proposals.into_iter().chain(reads) {
+        let proposal_tokens: Vec<_> = tokens.collect();
+        let read_tokens = self.reads.take_all().into_iter().map(Some);
+        for token in proposal_tokens.into_iter().chain(read_tokens) {
             reject(token, reason.clone(), effects);
         }
     }

@@ -71,14 +71,14 @@ impl MultiPaxos {
     /// Records and returns whether the sender's settings match this node's. A heartbeat without
     /// settings matches.
     pub(crate) fn compare_settings(&mut self, from: NodeId, round: u64) -> bool {
-        let agrees = round & HAS_SETTINGS == 0 || self.has_settings_of(round);
+        let settings_match = round & HAS_SETTINGS == 0 || self.has_settings_of(round);
         let mismatched_peers = &mut self.heartbeats.mismatched_peers;
-        if agrees {
+        if settings_match {
             mismatched_peers.remove(&from);
         } else {
             mismatched_peers.insert(from);
         }
-        agrees
+        settings_match
     }
 
     fn has_settings_of(&self, round: u64) -> bool {

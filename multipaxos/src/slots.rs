@@ -171,9 +171,10 @@ impl Slots {
     #[inline]
     pub(crate) fn conflicts_with(&self, run: &Run) -> bool {
         run.first() <= self.last && {
-            let following = self.runs.range(self.position(run.first())..);
-            let mut overlapping = following.take_while(|old| old.run.first() <= run.last());
-            overlapping.any(|old| old.run.epoch() != run.epoch())
+            let following_runs = self.runs.range(self.position(run.first())..);
+            let mut overlapping =
+                following_runs.take_while(|existing| existing.run.first() <= run.last());
+            overlapping.any(|existing| existing.run.epoch() != run.epoch())
         }
     }
 
@@ -207,28 +208,31 @@ impl Slots {
         self.last = self.last.max(last);
         let mut end = start;
         let mut overlapping = Vec::new();
-        while let Some(old) = self.runs.get(end)
-            && old.run.first() <= last
+        while let Some(existing) = self.runs.get(end)
+            && existing.run.first() <= last
         {
-            self.bytes -= old.run.payload_bytes();
-            self.eviction.removed(&old.run);
-            overlapping.push(old.clone());
+            self.bytes -= existing.run.payload_bytes();
+            self.eviction.removed(&existing.run);
+            overlapping.push(existing.clone());
             end += 1;
         }
         let mut parts = Vec::new();
-        let piece = |old: &AcceptedRun, from, to| {
-            old.run.cut(from..to).map(|run| AcceptedRun { run, ..*old })
+        let cut_piece = |existing: &AcceptedRun, from, to| {
+            existing
+                .run
+                .cut(from..to)
+                .map(|run| AcceptedRun { run, ..*existing })
         };
         parts.extend(
             overlapping
                 .first()
-                .and_then(|old| piece(old, Index::ZERO, first)),
+                .and_then(|existing| cut_piece(existing, Index::ZERO, first)),
         );
         parts.push(AcceptedRun { ballot, run, lsn });
         parts.extend(
             overlapping
                 .last()
-                .and_then(|old| piece(old, last.next(), old.run.last().next())),
+                .and_then(|existing| cut_piece(existing, last.next(), existing.run.last().next())),
         );
         self.bytes += parts.iter().map(|p| p.run.payload_bytes()).sum::<usize>();
         self.runs.drain(start..end);
@@ -383,11 +387,13 @@ impl Slots {
                 break;
             }
             if run.kind() == EntryKind::Membership {
-                for (entry, payload) in (run.first().0..).map(Index).zip(run.iter()) {
-                    if from <= entry && entry <= to {
+                for (entry_index, payload) in (run.first().0..).map(Index).zip(run.iter()) {
+                    if from <= entry_index && entry_index <= to {
                         // An undecodable entry is ignored, identically on every node.
                         let members = Membership::from_entry(payload);
-                        members.into_iter().for_each(|members| f(entry, members));
+                        members
+                            .into_iter()
+                            .for_each(|members| f(entry_index, members));
                     }
                 }
             }
@@ -408,39 +414,39 @@ impl Slots {
             return Some(run.clone());
         }
         let start = self.position(from);
-        let first = self.runs.get(start)?.run.cut(from..to.next())?;
-        if first.first() != from {
+        let first_run = self.runs.get(start)?.run.cut(from..to.next())?;
+        if first_run.first() != from {
             return None;
         }
-        if first.is_evicted() {
+        if first_run.is_evicted() {
             return self
                 .eviction
                 .read(&self.runs[start].run, from, to, bytes_max);
         }
-        Some(self.merge(first.beginning(bytes_max), start + 1, to, bytes_max))
+        Some(self.merge(first_run.beginning(bytes_max), start + 1, to, bytes_max))
     }
 
-    fn merge(&self, first: Run, next_position: usize, to: Index, bytes_max: usize) -> Run {
-        let mut bytes = first.payload_bytes();
-        let mut last = first.last();
+    fn merge(&self, first_run: Run, next_position: usize, to: Index, bytes_max: usize) -> Run {
+        let mut merged_bytes = first_run.payload_bytes();
+        let mut last_slot = first_run.last();
         let fits = |accepted: &&AcceptedRun| {
             let run = &accepted.run;
-            bytes += run.payload_bytes();
-            let follows = run.first() == last.next() && run.last() <= to;
-            last = run.last();
+            merged_bytes += run.payload_bytes();
+            let follows = run.first() == last_slot.next() && run.last() <= to;
+            last_slot = run.last();
             follows
                 && !run.is_evicted()
-                && run.epoch() == first.epoch()
+                && run.epoch() == first_run.epoch()
                 && run.kind() == EntryKind::Command
-                && first.kind() == EntryKind::Command
-                && bytes <= bytes_max
+                && first_run.kind() == EntryKind::Command
+                && merged_bytes <= bytes_max
         };
         let extra_count = self.runs.range(next_position..).take_while(fits).count();
         if extra_count == 0 {
-            return first;
+            return first_run;
         }
         let mut merged_commands = Commands::default();
-        first
+        first_run
             .iter()
             .for_each(|payload| merged_commands.push(payload));
         for accepted in self.runs.range(next_position..next_position + extra_count) {
@@ -450,9 +456,9 @@ impl Slots {
                 .for_each(|payload| merged_commands.push(payload));
         }
         merged_commands.place(Place {
-            first: first.first(),
-            epoch: first.epoch(),
-            previous: first.previous(),
+            first: first_run.first(),
+            epoch: first_run.epoch(),
+            previous: first_run.previous(),
             kind: EntryKind::Command,
         })
     }
@@ -490,8 +496,8 @@ impl Slots {
     }
 
     fn entries(&self) -> impl Iterator<Item = (Index, Ballot, Epoch, EntryKind, &[u8])> + '_ {
-        let resident = self.runs().filter(|accepted| !accepted.run.is_evicted());
-        resident.flat_map(|accepted| {
+        let resident_runs = self.runs().filter(|accepted| !accepted.run.is_evicted());
+        resident_runs.flat_map(|accepted| {
             let run = &accepted.run;
             run.iter().enumerate().map(move |(offset, entry)| {
                 let index = Index(run.first().0 + offset as u64);

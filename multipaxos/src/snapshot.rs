@@ -66,11 +66,11 @@ impl MultiPaxos {
             let id = transfer.manifest.id;
             transfer.to != to || !id.is_checkpoint() || Some(id) == newest_id
         });
-        let existing = self
+        let existing_position = self
             .snapshot_transfers
             .iter()
             .position(|transfer| transfer.to == to);
-        let position = match existing {
+        let position = match existing_position {
             Some(position) => position,
             None => {
                 self.snapshot_transfers.push(SnapshotTransfer {
@@ -100,32 +100,33 @@ impl MultiPaxos {
             u64::from(transfer.stalled_rounds / stall_period_rounds)
                 <= transfer.manifest.size / RESTORE_BYTES_PER_PERIOD
         });
-        let needed = active_transfers.map(|transfer| {
-            let last = transfer.receiver_chosen.unwrap_or(transfer.manifest.index);
-            (last, transfer.manifest.size)
+        let retention_needs = active_transfers.map(|transfer| {
+            let receiver_index = transfer.receiver_chosen.unwrap_or(transfer.manifest.index);
+            (receiver_index, transfer.manifest.size)
         });
         // Retention is bounded, so that a slow receiver cannot fill the disk. Once the first slots after the
         // snapshot are trimmed, the others are useless to the receiver.
-        let is_kept = |(last, size): &(Index, u64)| {
-            let size = usize::try_from(*size).unwrap_or(usize::MAX);
+        let is_kept = |(receiver_index, snapshot_bytes): &(Index, u64)| {
+            let snapshot_bytes = usize::try_from(*snapshot_bytes).unwrap_or(usize::MAX);
             let bytes_max = self.config.options.keep_bytes.saturating_mul(4);
-            *last >= self.slots.base()
-                && self.slots.bytes() <= bytes_max.max(size).max(RETAINED_BYTES_MIN)
+            *receiver_index >= self.slots.base()
+                && self.slots.bytes() <= bytes_max.max(snapshot_bytes).max(RETAINED_BYTES_MIN)
         };
-        needed
+        retention_needs
             .filter(is_kept)
-            .map(|(last, _)| last)
+            .map(|(receiver_index, _)| receiver_index)
             .fold(covered_index, Index::min)
     }
 
     /// Frees log space: trims slots that a snapshot covers and that were retained only to spare
     /// lagging replicas a snapshot transfer.
-    pub(crate) fn trim_through(&mut self, last: Index) {
+    pub(crate) fn trim_through(&mut self, last_slot: Index) {
         let Some(manifest) = &self.snapshot else {
             return;
         };
         let (covered_index, snapshot_epoch) = (manifest.index, manifest.epoch);
-        let through = self.trim_limit_for_transfers(covered_index.min(last), RECLAIM_AFTER_ROUNDS);
+        let through =
+            self.trim_limit_for_transfers(covered_index.min(last_slot), RECLAIM_AFTER_ROUNDS);
         let epoch = if through == covered_index {
             Some(snapshot_epoch)
         } else {
@@ -260,7 +261,7 @@ impl MultiPaxos {
             true => window.holds_through(self.heartbeats.highest_reported_chosen(window.peer)),
             false => window.accepted_through,
         });
-        let slowest = peer_indexes.min().unwrap_or(covered_index);
+        let slowest_peer_index = peer_indexes.min().unwrap_or(covered_index);
         let mut through = covered_index;
         let mut kept_bytes = 0;
         for accepted in self
@@ -270,7 +271,9 @@ impl MultiPaxos {
             .skip_while(|accepted| accepted.run.first() > covered_index)
         {
             kept_bytes += accepted.run.payload_bytes();
-            if kept_bytes > self.config.options.keep_bytes || slowest >= accepted.run.last() {
+            if kept_bytes > self.config.options.keep_bytes
+                || slowest_peer_index >= accepted.run.last()
+            {
                 break;
             }
             through = accepted.run.first().previous();
@@ -288,9 +291,9 @@ impl MultiPaxos {
         if manifest.index <= self.chosen || matches!(self.role, Role::Leader(_)) {
             return;
         }
-        let upcoming = manifest.coming.iter().map(|(_, members)| members);
+        let listed_memberships = manifest.coming.iter().map(|(_, members)| members);
         // Only a broken or hostile peer sends a snapshot of a group without a valid set of voters.
-        if !upcoming
+        if !listed_memberships
             .chain([&manifest.members])
             .all(Membership::is_sound)
         {

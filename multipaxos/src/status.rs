@@ -65,20 +65,20 @@ impl Status {
         let has_heartbeats = node.config.options.elections;
         // `Peer::through` counts chosen slots even if the peer lacks them, which only its
         // heartbeat responses reveal.
-        let matched = |peer: &Peer| match &node.role {
+        let matched_index = |peer: &Peer| match &node.role {
             State::Leader(leader) if has_heartbeats => {
-                let reported = node.heartbeats.highest_reported_chosen(peer.node);
+                let reported_chosen = node.heartbeats.highest_reported_chosen(peer.node);
                 let window = leader
                     .windows
                     .iter()
                     .find(|window| window.peer == peer.node);
-                window.map_or(peer.through, |window| window.matched(reported))
+                window.map_or(peer.through, |window| window.matched(reported_chosen))
             }
             _ => peer.through,
         };
         let peer_view = |peer: &Peer| PeerView {
             node: peer.node,
-            matched: matched(peer),
+            matched: matched_index(peer),
             next: peer.next,
             snapshot: node.is_sending_to(peer.node),
             active: has_heartbeats.then(|| node.is_responsive(peer.node)),

@@ -37,10 +37,10 @@ pub(crate) fn best_transfer_target(
 ) -> Option<NodeId> {
     // Without elections there are no heartbeats, so assume that every peer is reachable.
     let is_responsive = |peer| !options.elections || heartbeats.recent_chosen_index(peer).is_some();
-    let eligible = windows
+    let eligible_windows = windows
         .iter()
         .filter(|w| w.is_voter && is_responsive(w.peer));
-    eligible
+    eligible_windows
         .max_by_key(|w| (heartbeats.recent_chosen_index(w.peer), w.accepted_through))
         .map(|w| w.peer)
 }

@@ -92,22 +92,22 @@ impl Window {
     }
 
     /// The slot up to which the acceptor needs nothing more from this leader, given the chosen index
-    /// that it last `reported`.
-    pub(crate) fn holds_through(&self, reported: Index) -> Index {
+    /// that it last reported.
+    pub(crate) fn holds_through(&self, reported_chosen: Index) -> Index {
         match self.announced_chosen {
-            Some(announced_chosen) if reported >= *self.assumed_through => {
-                reported.max(self.accepted_through.min(announced_chosen))
+            Some(announced_chosen) if reported_chosen >= *self.assumed_through => {
+                reported_chosen.max(self.accepted_through.min(announced_chosen))
             }
-            _ => reported,
+            _ => reported_chosen,
         }
     }
 
     /// The slot up to which the acceptor is known to store every slot, given the chosen index that
-    /// it last `reported`. Unlike [`Self::holds_through`], includes slots that are not yet chosen.
-    pub(crate) fn matched(&self, reported: Index) -> Index {
-        match reported >= *self.assumed_through {
+    /// it last reported. Unlike [`Self::holds_through`], includes slots that are not yet chosen.
+    pub(crate) fn matched(&self, reported_chosen: Index) -> Index {
+        match reported_chosen >= *self.assumed_through {
             true => self.accepted_through,
-            false => reported,
+            false => reported_chosen,
         }
     }
 
@@ -120,12 +120,12 @@ impl Window {
     #[inline]
     pub(crate) fn next_range_to_send(
         &self,
-        last: Index,
+        last_proposed: Index,
         accepts_max: usize,
         bytes_max: usize,
     ) -> Option<(Index, Index)> {
         // A probe splits an accept in two, which must not count twice.
-        let splits = match self.lost_ranges.is_empty() {
+        let split_count = match self.lost_ranges.is_empty() {
             true => 0,
             false => self
                 .inflight
@@ -133,10 +133,10 @@ impl Window {
                 .filter(|accept| accept.is_split)
                 .count(),
         };
-        if self.inflight.len() - splits >= accepts_max || self.inflight_bytes >= bytes_max {
+        if self.inflight.len() - split_count >= accepts_max || self.inflight_bytes >= bytes_max {
             return None;
         }
-        let unsent_range = (self.next <= last).then_some((self.next, last));
+        let unsent_range = (self.next <= last_proposed).then_some((self.next, last_proposed));
         self.lost_ranges.first().copied().or(unsent_range)
     }
 
@@ -194,16 +194,18 @@ impl Window {
     /// Merges `first..=last` with all overlapping or adjacent ranges, so that memory grows with the
     /// number of gaps and not of acknowledgements.
     fn insert_acked_range(&mut self, first: Index, last: Index) {
-        let from = self
+        let start = self
             .acked_ranges
             .partition_point(|range| range.1.next() < first);
         let end = self
             .acked_ranges
             .partition_point(|range| range.0 <= last.next());
-        let touched = &self.acked_ranges[from..end];
-        let first = touched.first().map_or(first, |range| range.0.min(first));
-        let last = touched.last().map_or(last, |range| range.1.max(last));
-        self.acked_ranges.splice(from..end, [(first, last)]);
+        let merged_ranges = &self.acked_ranges[start..end];
+        let first = merged_ranges
+            .first()
+            .map_or(first, |range| range.0.min(first));
+        let last = merged_ranges.last().map_or(last, |range| range.1.max(last));
+        self.acked_ranges.splice(start..end, [(first, last)]);
     }
 
     /// Marks all slots up to `accepted_through` as needing no further acknowledgement.
@@ -231,9 +233,9 @@ impl Window {
     /// Drops slots up to `accepted_through` from the retransmission list.
     #[cold]
     fn trim_lost_ranges(&mut self) {
-        let next = self.accepted_through.next();
+        let first_unaccepted = self.accepted_through.next();
         self.lost_ranges.retain_mut(|(first, last)| {
-            *first = next.max(*first);
+            *first = first_unaccepted.max(*first);
             first <= last
         });
     }
@@ -331,12 +333,12 @@ impl Window {
     #[cold]
     fn declare_lost(&mut self, chosen: Index, is_lost: impl Fn(&InFlightAccept) -> bool) {
         let in_flight = core::mem::take(&mut self.inflight);
-        let (lost, remaining): (VecDeque<_>, VecDeque<_>) =
+        let (lost_accepts, remaining_accepts): (VecDeque<_>, VecDeque<_>) =
             in_flight.into_iter().partition(is_lost);
-        self.inflight = remaining;
+        self.inflight = remaining_accepts;
         self.inflight_bytes = self.inflight.iter().map(|accept| accept.bytes).sum();
         let acked_ranges = self.acked_ranges.clone();
-        for accept in lost {
+        for accept in lost_accepts {
             let mut first = accept.first;
             if first <= chosen {
                 self.assume_accepted(accept.last.min(chosen));
@@ -426,12 +428,12 @@ mod tests {
     #[test]
     fn probing_the_newest_slot_detects_the_loss_of_all_accepts() {
         let mut window = window_with_ten_in_flight();
-        let mut sent = Vec::new();
+        let mut resent_slots = Vec::new();
         for _ in 0..14 {
             window.tick(Index::ZERO, true);
-            sent.extend(resend_lost_slots(&mut window));
+            resent_slots.extend(resend_lost_slots(&mut window));
         }
-        assert_eq!(sent, [10, 10, 10]);
+        assert_eq!(resent_slots, [10, 10, 10]);
         window.on_accepted(Index(10), Index(10));
         window.tick(Index::ZERO, true);
         assert_eq!(resend_lost_slots(&mut window), (1..10).collect::<Vec<_>>());

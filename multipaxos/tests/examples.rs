@@ -23,8 +23,8 @@ fn lock_cluster() -> MutexGuard<'static, ()> {
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-fn start(test: &str) -> Processes {
-    Processes::start(example("multipaxos", "lock_service"), test, 3)
+fn start(test_name: &str) -> Processes {
+    Processes::start(example("multipaxos", "lock_service"), test_name, 3)
 }
 
 fn next_line(client: &mut Listening) -> String {
@@ -94,32 +94,38 @@ fn a_lock_is_exclusive_while_each_process_is_killed_in_turn() {
             });
         }
     });
-    let stale = service.ask(&["check", "printer", "1"]).unwrap_err();
-    assert!(stale.contains("stale"), "{stale}");
+    let stale_error = service.ask(&["check", "printer", "1"]).unwrap_err();
+    assert!(stale_error.contains("stale"), "{stale_error}");
 }
 
 #[test]
 fn a_dead_holder_loses_the_lock_when_its_lease_expires_in_the_log() {
     let _cluster_guard = lock_cluster();
     let service = start("dead");
-    let mut watch = service.listen(&["watch", "leader"]);
-    assert!(next_line(&mut watch).starts_with("watching from "));
-    let mut first = service.listen(&["hold", "leader", "2"]);
-    let old_token = wait_for_token(&mut first, "leader");
-    assert_eq!(next_line(&mut watch), format!("granted leader {old_token}"));
+    let mut watcher = service.listen(&["watch", "leader"]);
+    assert!(next_line(&mut watcher).starts_with("watching from "));
+    let mut first_holder = service.listen(&["hold", "leader", "2"]);
+    let old_token = wait_for_token(&mut first_holder, "leader");
+    assert_eq!(
+        next_line(&mut watcher),
+        format!("granted leader {old_token}")
+    );
 
-    let mut second = service.listen(&["hold", "leader", "60"]);
-    first.kill();
+    let mut second_holder = service.listen(&["hold", "leader", "60"]);
+    first_holder.kill();
     service.kill(NODES[0]);
     service.run(NODES[0]);
-    let new_token = wait_for_token(&mut second, "leader");
+    let new_token = wait_for_token(&mut second_holder, "leader");
     assert!(old_token < new_token, "{new_token} after {old_token}");
-    assert_eq!(next_line(&mut watch), format!("lost leader {old_token}"));
-    assert_eq!(next_line(&mut watch), format!("granted leader {new_token}"));
-    let stale = service.ask(&["check", "leader", &old_token.to_string()]);
-    assert!(stale.unwrap_err().contains("stale"));
-    assert!(second.finish());
-    assert_eq!(next_line(&mut watch), format!("lost leader {new_token}"));
+    assert_eq!(next_line(&mut watcher), format!("lost leader {old_token}"));
+    assert_eq!(
+        next_line(&mut watcher),
+        format!("granted leader {new_token}")
+    );
+    let stale_check = service.ask(&["check", "leader", &old_token.to_string()]);
+    assert!(stale_check.unwrap_err().contains("stale"));
+    assert!(second_holder.finish());
+    assert_eq!(next_line(&mut watcher), format!("lost leader {new_token}"));
 }
 
 /// An operator need not wait for the end of a long lease.
@@ -136,9 +142,9 @@ fn the_lock_of_a_lost_client_can_be_freed() {
     assert!(holder_error.contains("the lock is free"), "{holder_error}");
 }
 
-fn signal(name: &str, client: &Listening) {
+fn signal(signal_flag: &str, client: &Listening) {
     let mut kill = Command::new("kill");
-    kill.args([name, &client.process().to_string()]);
+    kill.args([signal_flag, &client.process().to_string()]);
     assert!(kill.status().unwrap().success());
 }
 
@@ -147,15 +153,15 @@ fn signal(name: &str, client: &Listening) {
 fn a_holder_that_was_stopped_gives_up_when_it_resumes() {
     let _cluster_guard = lock_cluster();
     let service = start("stopped");
-    let mut first = service.listen(&["hold", "disk", "2"]);
-    let old_token = wait_for_token(&mut first, "disk");
-    signal("-STOP", &first);
-    let mut second = service.listen(&["hold", "disk", "60"]);
-    let new_token = wait_for_token(&mut second, "disk");
+    let mut first_holder = service.listen(&["hold", "disk", "2"]);
+    let old_token = wait_for_token(&mut first_holder, "disk");
+    signal("-STOP", &first_holder);
+    let mut second_holder = service.listen(&["hold", "disk", "60"]);
+    let new_token = wait_for_token(&mut second_holder, "disk");
     assert!(old_token < new_token, "{new_token} after {old_token}");
-    signal("-CONT", &first);
-    assert_eq!(first.next_line(), None, "it holds nothing any more");
-    assert!(!first.finish());
+    signal("-CONT", &first_holder);
+    assert_eq!(first_holder.next_line(), None, "it holds nothing any more");
+    assert!(!first_holder.finish());
     let check_result = service.ask(&["check", "disk", &new_token.to_string()]);
     assert_eq!(check_result, Ok(String::new()));
 }
@@ -165,33 +171,40 @@ fn sessions_wait_in_line_and_outlive_all_processes() {
     let _cluster_guard = lock_cluster();
     let service = start("line");
     let run_client = |args: &[&str]| service.ask(args);
-    let [a, b, c] = ["a", "b", "c"].map(|_| run_client(&["open", "60"]).unwrap());
-    let first_token = run_client(&["lock", &a, "door"]).unwrap();
-    assert_eq!(run_client(&["lock", &a, "door"]), Ok(first_token.clone()));
-    let rejected = run_client(&["try-lock", &b, "door"]).unwrap_err();
-    assert!(rejected.contains(&format!("held under token {first_token}")));
+    let [session_a, session_b, session_c] =
+        ["a", "b", "c"].map(|_| run_client(&["open", "60"]).unwrap());
+    let first_token = run_client(&["lock", &session_a, "door"]).unwrap();
     assert_eq!(
-        run_client(&["lock", &b, "door"]),
+        run_client(&["lock", &session_a, "door"]),
+        Ok(first_token.clone())
+    );
+    let rejection = run_client(&["try-lock", &session_b, "door"]).unwrap_err();
+    assert!(rejection.contains(&format!("held under token {first_token}")));
+    assert_eq!(
+        run_client(&["lock", &session_b, "door"]),
         Ok("waiting, 0 before it".into())
     );
-    let busy_error = run_client(&["try-lock", &b, "door"]).unwrap_err();
+    let busy_error = run_client(&["try-lock", &session_b, "door"]).unwrap_err();
     assert!(
         busy_error.contains("another session has the lock"),
         "{busy_error}"
     );
     assert_eq!(
-        run_client(&["lock", &c, "door"]),
+        run_client(&["lock", &session_c, "door"]),
         Ok("waiting, 1 before it".into())
     );
 
     NODES.iter().for_each(|node| service.kill(*node));
     NODES.iter().for_each(|node| service.run(*node));
-    run_client(&["release", &a, "door"]).unwrap();
-    let second_token: u64 = run_client(&["lock", &b, "door"]).unwrap().parse().unwrap();
+    run_client(&["release", &session_a, "door"]).unwrap();
+    let second_token: u64 = run_client(&["lock", &session_b, "door"])
+        .unwrap()
+        .parse()
+        .unwrap();
     assert!(first_token.parse::<u64>().unwrap() < second_token);
-    run_client(&["release", &c, "door"]).unwrap();
-    run_client(&["close", &b]).unwrap();
-    let expired_error = run_client(&["keep", &b]).unwrap_err();
+    run_client(&["release", &session_c, "door"]).unwrap();
+    run_client(&["close", &session_b]).unwrap();
+    let expired_error = run_client(&["keep", &session_b]).unwrap_err();
     assert!(expired_error.contains("no such session"), "{expired_error}");
-    run_client(&["try-lock", &a, "door"]).unwrap();
+    run_client(&["try-lock", &session_a, "door"]).unwrap();
 }

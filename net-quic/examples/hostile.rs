@@ -42,8 +42,8 @@ const ATTACKS: [&str; 7] = [
     "full", "idle", "slow", "garbage", "noise", "oversize", "flood",
 ];
 const CONNECTIONS: usize = 10_000;
-const SLOW: usize = 1_000;
-const GARBAGE: usize = 1 << 30;
+const SLOW_CONNECTIONS: usize = 1_000;
+const GARBAGE_BYTES: usize = 1 << 30;
 /// The duration of open-ended attacks.
 const ATTACK_DURATION: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -64,14 +64,14 @@ async fn main() {
     }
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let args: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let mut failed = 0;
+    let mut failed_count = 0;
     match args[..] {
         [] => {
             for attack in ATTACKS {
-                failed += node(attack).await;
+                failed_count += measure_attack(attack).await;
             }
         }
-        [attack] if ATTACKS.contains(&attack) => failed += node(attack).await,
+        [attack] if ATTACKS.contains(&attack) => failed_count += measure_attack(attack).await,
         [attack, address, directory] if ATTACKS.contains(&attack) => {
             let ca = ClusterCa::load(Path::new(directory)).unwrap();
             let address = address.parse().expect("an address");
@@ -82,8 +82,8 @@ async fn main() {
             std::process::exit(2);
         }
     }
-    if failed > 0 {
-        eprintln!("{failed} calls of honest clients failed");
+    if failed_count > 0 {
+        eprintln!("{failed_count} calls of honest clients failed");
         std::process::exit(1);
     }
 }
@@ -99,7 +99,7 @@ impl Drop for Attacker {
 }
 
 /// Returns the number of failed requests of honest clients.
-async fn node(attack: &str) -> usize {
+async fn measure_attack(attack: &str) -> usize {
     // For the CA's files, which the second process reads.
     let directory = tempfile::tempdir().unwrap();
     let ca = ClusterCa::generate(CLUSTER).unwrap();
@@ -122,15 +122,15 @@ async fn node(attack: &str) -> usize {
     .unwrap();
     endpoint.serve(Echo, String::new);
     let address = endpoint.local_address().unwrap();
-    let worker = client(&ca, address);
-    let mut calls = Calls::default();
-    while calls.latencies.len() < 2_000 {
-        calls.measure_one(&worker).await;
+    let honest_client = client(&ca, address);
+    let mut call_stats = CallStats::default();
+    while call_stats.latencies.len() < 2_000 {
+        call_stats.measure_one(&honest_client).await;
     }
     println!(
         "{attack}: alone    {}, {} MiB",
-        calls.summary(),
-        resident() >> 20
+        call_stats.summary(),
+        resident_bytes() >> 20
     );
 
     let mut attacker = Attacker(
@@ -140,31 +140,33 @@ async fn node(attack: &str) -> usize {
             .spawn()
             .unwrap(),
     );
-    let (mut calls, mut peak) = (Calls::default(), 0);
+    let (mut call_stats, mut peak_bytes) = (CallStats::default(), 0);
     let started_at = Instant::now();
-    let mut new_peer = tokio::spawn(new_peer(ca, address));
-    let mut joined = None;
+    let mut new_client_task = tokio::spawn(time_new_client(ca, address));
+    let mut new_client_latency = None;
     // Run until the attack is over, or for at most 90 s.
     while started_at.elapsed() < Duration::from_secs(90) && attacker.0.try_wait().unwrap().is_none()
     {
-        calls.measure_one(&worker).await;
-        peak = peak.max(resident());
-        if joined.is_none() && new_peer.is_finished() {
-            joined = Some((&mut new_peer).await.unwrap());
+        call_stats.measure_one(&honest_client).await;
+        peak_bytes = peak_bytes.max(resident_bytes());
+        if new_client_latency.is_none() && new_client_task.is_finished() {
+            new_client_latency = Some((&mut new_client_task).await.unwrap());
         }
     }
-    let joined = match joined {
-        Some(joined) => joined,
-        None => new_peer.await.unwrap(),
+    let new_client_latency = match new_client_latency {
+        Some(new_client_latency) => new_client_latency,
+        None => new_client_task.await.unwrap(),
     };
-    let served = match joined {
-        Some(joined) => format!("was served after {} ms", joined.as_millis()),
+    let new_client_summary = match new_client_latency {
+        Some(new_client_latency) => {
+            format!("was served after {} ms", new_client_latency.as_millis())
+        }
         None => "was not served".to_owned(),
     };
     println!(
-        "{attack}: attacked {}, at most {} MiB; another client {served}",
-        calls.summary(),
-        peak >> 20,
+        "{attack}: attacked {}, at most {} MiB; another client {new_client_summary}",
+        call_stats.summary(),
+        peak_bytes >> 20,
     );
     let stats = endpoint.stats();
     let counters: Vec<String> = Counter::ALL
@@ -178,8 +180,8 @@ async fn node(attack: &str) -> usize {
     drop(attacker);
     // Dead connections are released after the idle timeout.
     sleep(Duration::from_secs(8)).await;
-    println!("{attack}: after    {} MiB", resident() >> 20);
-    calls.failed + usize::from(joined.is_none())
+    println!("{attack}: after    {} MiB", resident_bytes() >> 20);
+    call_stats.failed_count + usize::from(new_client_latency.is_none())
 }
 
 fn client(ca: &ClusterCa, address: SocketAddr) -> Client {
@@ -189,27 +191,27 @@ fn client(ca: &ClusterCa, address: SocketAddr) -> Client {
 }
 
 /// Connects during the attack. Returns the time until the first response, if there is one.
-async fn new_peer(ca: ClusterCa, address: SocketAddr) -> Option<Duration> {
+async fn time_new_client(ca: ClusterCa, address: SocketAddr) -> Option<Duration> {
     sleep(Duration::from_secs(2)).await;
     let started_at = Instant::now();
-    let mut calls = Calls::default();
-    calls.measure_one(&client(&ca, address)).await;
-    (calls.failed == 0).then(|| started_at.elapsed())
+    let mut call_stats = CallStats::default();
+    call_stats.measure_one(&client(&ca, address)).await;
+    (call_stats.failed_count == 0).then(|| started_at.elapsed())
 }
 
 /// Sends requests sequentially.
 #[derive(Default)]
-struct Calls {
+struct CallStats {
     latencies: Vec<Duration>,
-    failed: usize,
+    failed_count: usize,
 }
 
-impl Calls {
-    async fn measure_one(&mut self, worker: &Client) {
+impl CallStats {
+    async fn measure_one(&mut self, honest_client: &Client) {
         let started_at = Instant::now();
-        let (number, body) = (self.latencies.len() as u64, Bytes::from_static(b"hello"));
-        let call = worker.call(ClientId(1), Sequence(number), body, TIMEOUT);
-        self.failed += usize::from(call.await.is_err());
+        let (sequence, body) = (self.latencies.len() as u64, Bytes::from_static(b"hello"));
+        let call = honest_client.call(ClientId(1), Sequence(sequence), body, TIMEOUT);
+        self.failed_count += usize::from(call.await.is_err());
         self.latencies.push(started_at.elapsed());
     }
 
@@ -221,13 +223,13 @@ impl Calls {
         format!(
             "{} calls, {} failed, p50 {p50} us, p99 {p99} us, longest {max} us",
             self.latencies.len(),
-            self.failed
+            self.failed_count
         )
     }
 }
 
 /// The resident memory of this process, in bytes.
-fn resident() -> u64 {
+fn resident_bytes() -> u64 {
     // Not `statm`, which counts pages: some ARM systems have larger ones.
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
@@ -244,11 +246,17 @@ struct AttackClient {
 impl AttackClient {
     async fn attack(&self, attack: &str) {
         match attack {
-            "full" | "idle" => self.stay(CONNECTIONS, Duration::from_secs(60), None).await,
-            "slow" => self.stay(SLOW, ATTACK_DURATION * 2, Some(0)).await,
-            "garbage" => self.packets(),
+            "full" | "idle" => {
+                self.hold_connections(CONNECTIONS, Duration::from_secs(60), None)
+                    .await
+            }
+            "slow" => {
+                self.hold_connections(SLOW_CONNECTIONS, ATTACK_DURATION * 2, Some(0))
+                    .await
+            }
+            "garbage" => self.send_random_packets(),
             "noise" => {
-                self.send_after_hello(|turn| vec![turn as u8 | 1; 64 << 10])
+                self.send_after_hello(|attempt| vec![attempt as u8 | 1; 64 << 10])
                     .await
             }
             "oversize" => {
@@ -265,29 +273,37 @@ impl AttackClient {
 
     async fn dial(&self, socket: &quinn::Endpoint, config: &quinn::ClientConfig) -> Option<Raw> {
         let to = (CLUSTER, NodeId(1));
-        let dialled = hostile::dial(socket.clone(), self.address, to, config.clone());
-        dialled.await.ok()
+        let raw_connection = hostile::dial(socket.clone(), self.address, to, config.clone());
+        raw_connection.await.ok()
     }
 
     /// Holds connections for `duration` after the last one opens. Each sends nothing, or one byte of
     /// a frame every half second.
-    async fn stay(&self, count: usize, duration: Duration, first_byte: Option<u8>) {
+    async fn hold_connections(
+        &self,
+        connection_count: usize,
+        duration: Duration,
+        first_byte: Option<u8>,
+    ) {
         let config = self.config(&self.ca.issue(Role::Client).unwrap(), true);
-        let slots = Arc::new(Semaphore::new(16));
+        let handshake_permits = Arc::new(Semaphore::new(16));
         let mut connections = JoinSet::new();
         // Use several sockets, to simulate several machines.
         let sockets: Vec<_> = (0..16).map(|_| hostile::socket_at(2).unwrap()).collect();
-        for number in 0..count {
-            let turn = slots.clone().acquire_owned().await.unwrap();
-            let (socket, config) = (sockets[number % sockets.len()].clone(), config.clone());
+        for connection_index in 0..connection_count {
+            let permit = handshake_permits.clone().acquire_owned().await.unwrap();
+            let (socket, config) = (
+                sockets[connection_index % sockets.len()].clone(),
+                config.clone(),
+            );
             let address = self.address;
             connections.spawn(async move {
                 let to = (CLUSTER, NodeId(1));
-                let Ok(dialled) = hostile::dial(socket, address, to, config).await else {
+                let Ok(raw_connection) = hostile::dial(socket, address, to, config).await else {
                     return;
                 };
-                let handshake = dialled.settle(&Hello::of(CLUSTER, 0, 0)).await;
-                drop(turn);
+                let handshake = raw_connection.settle(&Hello::of(CLUSTER, 0, 0)).await;
+                drop(permit);
                 let Ok((mut stream, _responses)) = handshake else {
                     return;
                 };
@@ -299,7 +315,7 @@ impl AttackClient {
                         write_result = stream.write_all(&[byte]).await;
                     }
                 }
-                dialled.connection.closed().await;
+                raw_connection.connection.closed().await;
             });
             while connections.try_join_next().is_some() {}
         }
@@ -310,23 +326,23 @@ impl AttackClient {
     }
 
     /// Sends random packets as fast as possible.
-    fn packets(&self) {
+    fn send_random_packets(&self) {
         let socket = UdpSocket::bind(("127.0.0.2", 0)).unwrap();
-        let mut noise = 0x9e37_79b9_7f4a_7c15_u64;
-        let (mut packet, mut sent) = ([0; 1200], 0);
-        while sent < GARBAGE {
+        let mut rng_state = 0x9e37_79b9_7f4a_7c15_u64;
+        let (mut packet, mut sent_bytes) = ([0; 1200], 0);
+        while sent_bytes < GARBAGE_BYTES {
             for word in packet.chunks_exact_mut(8) {
-                noise ^= noise << 13;
-                noise ^= noise >> 7;
-                noise ^= noise << 17;
-                word.copy_from_slice(&noise.to_le_bytes());
+                rng_state ^= rng_state << 13;
+                rng_state ^= rng_state >> 7;
+                rng_state ^= rng_state << 17;
+                word.copy_from_slice(&rng_state.to_le_bytes());
             }
-            if noise.is_multiple_of(3) {
+            if rng_state.is_multiple_of(3) {
                 // Start like a handshake, so that the packet is parsed further.
                 packet[..5].copy_from_slice(&[0xc3, 0, 0, 0, 1]);
             }
             if socket.send_to(&packet, self.address).is_ok() {
-                sent += packet.len();
+                sent_bytes += packet.len();
             }
         }
     }
@@ -334,22 +350,22 @@ impl AttackClient {
     /// Sends a valid hello followed by other bytes, on 16 connections at a time.
     async fn send_after_hello(&self, make_packet: fn(usize) -> Vec<u8>) {
         let config = self.config(&self.ca.issue(Role::Client).unwrap(), true);
-        let until = Instant::now() + ATTACK_DURATION;
+        let deadline = Instant::now() + ATTACK_DURATION;
         let run_lane = async |lane: usize| {
             let socket = hostile::socket_at(2).unwrap();
-            for turn in lane.. {
-                if Instant::now() > until {
+            for attempt in lane.. {
+                if Instant::now() > deadline {
                     break;
                 }
-                let Some(dialled) = self.dial(&socket, &config).await else {
+                let Some(raw_connection) = self.dial(&socket, &config).await else {
                     continue;
                 };
-                let handshake = dialled.settle(&Hello::of(CLUSTER, 0, 0)).await;
+                let handshake = raw_connection.settle(&Hello::of(CLUSTER, 0, 0)).await;
                 let Ok((mut stream, _responses)) = handshake else {
                     continue;
                 };
-                let _ = stream.write_all(&make_packet(turn)).await;
-                dialled.connection.closed().await;
+                let _ = stream.write_all(&make_packet(attempt)).await;
+                raw_connection.connection.closed().await;
             }
         };
         futures_util::future::join_all((0..16).map(run_lane)).await;
@@ -361,16 +377,16 @@ impl AttackClient {
         let identity = self.ca.issue(Role::Client).unwrap();
         let configs =
             [true, false].map(|presents_certificate| self.config(&identity, presents_certificate));
-        let until = tokio::time::Instant::now() + ATTACK_DURATION;
+        let deadline = tokio::time::Instant::now() + ATTACK_DURATION;
         let run_lane = async |lane: usize| {
             let socket = hostile::socket_at(2).unwrap();
             loop {
-                if let Some(dialled) = self.dial(&socket, &configs[lane % 2]).await {
-                    dialled.connection.closed().await;
+                if let Some(raw_connection) = self.dial(&socket, &configs[lane % 2]).await {
+                    raw_connection.connection.closed().await;
                 }
             }
         };
-        let all = futures_util::future::join_all((0..128).map(run_lane));
-        let _ = tokio::time::timeout_at(until, all).await;
+        let all_lanes = futures_util::future::join_all((0..128).map(run_lane));
+        let _ = tokio::time::timeout_at(deadline, all_lanes).await;
     }
 }

@@ -51,8 +51,8 @@ async fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
-async fn until_ended(started: Result<ReplicaNode<Raft>, StartError>) -> String {
-    let result = match started {
+async fn until_ended(start_result: Result<ReplicaNode<Raft>, StartError>) -> String {
+    let result = match start_result {
         Ok(mut replica) => replica.wait().await,
         Err(error) => return net_quic::explain(&error),
     };
@@ -63,39 +63,44 @@ const USAGE: &str = "usage: many_groups DIR ADDRESS,ADDRESS,ADDRESS run NODE | a
 
 async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = env::args().skip(1).collect();
-    let [dir, addresses, verb, number] = &args[..] else {
+    let [dir, addresses, verb, node_or_group_id] = &args[..] else {
         return Err(USAGE.into());
     };
     if !["run", "add"].contains(&verb.as_str()) {
         return Err(USAGE.into());
     }
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
-    let cluster = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
+    let cluster_dir = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
     if verb == "run" {
         // Log only warnings, or every group would announce its leader.
         let log = tracing_subscriber::fmt().with_writer(stderr);
         log.with_max_level(tracing::Level::WARN)
             .with_ansi(false)
             .init();
-        let settings = cluster.host_settings(NodeId(number.parse()?))?;
-        let (host, limits) = (cluster.start_host(settings).await?, cluster.log_limits());
+        let settings = cluster_dir.host_settings(NodeId(node_or_group_id.parse()?))?;
+        let (host, limits) = (
+            cluster_dir.start_host(settings).await?,
+            cluster_dir.log_limits(),
+        );
         // A failure of one group, such as a panic in its application, leaves the others serving. A
         // disk failure stops them all, because they share the disk.
-        let mut groups = JoinSet::new();
+        let mut group_tasks = JoinSet::new();
         for group in (1..=100).map(GroupId) {
             let settings = ReplicaSettings::<Raft>::new(group, [1, 2, 3].map(NodeId));
-            let started = host
+            let start_result = host
                 .start_replica(settings, limits, Counter::default())
                 .await;
-            groups.spawn(async move {
-                let reason = until_ended(started).await;
+            group_tasks.spawn(async move {
+                let reason = until_ended(start_result).await;
                 tracing::error!("group {group} has ended: {reason}");
             });
         }
-        groups.join_all().await;
+        group_tasks.join_all().await;
         return Err("no group is left".into());
     }
-    let client = cluster.client()?.group(GroupId(number.parse()?));
+    let client = cluster_dir
+        .client()?
+        .group(GroupId(node_or_group_id.parse()?));
     let count = client
         .session(Duration::from_secs(10))
         .await?

@@ -151,13 +151,16 @@ pub fn repeats<A: Algorithm>(seeds: Range<u64>) {
             .map(|outcome| (outcome.trace_hash, outcome.events))
             .collect()
     };
-    let (mut first, second) = (hashes(), hashes());
-    assert_eq!(first, second, "a seed took other steps the second time");
-    first.sort_unstable();
-    first.dedup();
+    let (mut first_hashes, second_hashes) = (hashes(), hashes());
     assert_eq!(
-        first.len(),
-        second.len(),
+        first_hashes, second_hashes,
+        "a seed took other steps the second time"
+    );
+    first_hashes.sort_unstable();
+    first_hashes.dedup();
+    assert_eq!(
+        first_hashes.len(),
+        second_hashes.len(),
         "different seeds took the same steps"
     );
 }
@@ -176,20 +179,20 @@ pub fn first_violation<A: Algorithm>(
 }
 
 impl Outcome {
-    /// Asserts that the run was not trivial: at least `kinds` kinds of fault were injected, and
-    /// more than `operations` operations completed.
+    /// Asserts that the run was not trivial: at least `fault_kinds_min` kinds of fault were injected, and
+    /// more than `operations_threshold` operations completed.
     ///
     /// # Panics
     /// If either count is too low.
-    pub fn assert_busy(&self, kinds: usize, operations: u64) {
+    pub fn assert_busy(&self, fault_kinds_min: usize, operations_threshold: u64) {
         assert!(
-            self.faults.len() >= kinds,
+            self.faults.len() >= fault_kinds_min,
             "too few kinds of fault were injected: {:?}",
             self.faults
         );
         let completed_count = self.operations - self.unknown;
         assert!(
-            completed_count > operations,
+            completed_count > operations_threshold,
             "too few operations completed: {completed_count}"
         );
     }

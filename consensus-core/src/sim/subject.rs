@@ -125,9 +125,13 @@ impl<'a, A: Algorithm + 'a> Subject<'a> for TypedSubject<'a, A> {
         node_options_rng: Option<&mut Chance>,
     ) -> Result<Box<dyn AnyWorld + 'a>, String> {
         let (node_count, options) = (plan.members.count(), self.options.clone());
-        let nodes = (plan.seed, plan.members);
-        let mut world =
-            World::with_initial_members(plan.initial_members, nodes, options, plan.config)?;
+        let seed_and_members = (plan.seed, plan.members);
+        let mut world = World::with_initial_members(
+            plan.initial_members,
+            seed_and_members,
+            options,
+            plan.config,
+        )?;
         world.env.shares_machines = plan.group.is_some();
         world.env.guarantees = Some(GuaranteeChecker::default());
         world.before_start = self.before_start;

@@ -67,11 +67,11 @@ struct Diagram<'a> {
     texts: String,
 }
 
-fn x(node: NodeId) -> i64 {
+fn node_x(node: NodeId) -> i64 {
     LEFT_MARGIN + (i64::from(node.0) - 1) * COLUMN_WIDTH + COLUMN_WIDTH / 2
 }
 
-fn y(row: usize) -> i64 {
+fn row_y(row: usize) -> i64 {
     TOP_MARGIN + row as i64 * ROW_HEIGHT
 }
 
@@ -144,23 +144,23 @@ impl<'a> Diagram<'a> {
     /// Draws a label to the right or left of a node's line.
     fn draw_label(&mut self, node: NodeId, row: usize, class: &str, is_right: bool, text: &str) {
         let (text_x, anchor) = if is_right {
-            (x(node) + 9, "start")
+            (node_x(node) + 9, "start")
         } else {
-            (x(node) - 9, "end")
+            (node_x(node) - 9, "end")
         };
         let _ = write!(
             self.texts,
             "<text class=\"halo {class}\" x=\"{text_x}\" y=\"{}\" text-anchor=\"{anchor}\">{}</text>",
-            y(row) + 4,
+            row_y(row) + 4,
             escape(text)
         );
     }
 
     /// Draws each node's line, dashed while the node is down.
     fn draw_lifelines(&mut self) {
-        let bottom = y(self.events.len());
+        let bottom = row_y(self.events.len());
         for node in (1..=self.node_count).map(NodeId) {
-            let mut from = TOP_MARGIN - 20;
+            let mut start_y = TOP_MARGIN - 20;
             let mut is_up = true;
             for (row, event) in self.events.iter().enumerate() {
                 let changes_state = match event.what {
@@ -171,16 +171,16 @@ impl<'a> Diagram<'a> {
                 if event.node == node && changes_state {
                     self.draw_line(
                         if is_up { "life" } else { "dead" },
-                        (x(node), from),
-                        (x(node), y(row)),
+                        (node_x(node), start_y),
+                        (node_x(node), row_y(row)),
                     );
-                    (from, is_up) = (y(row), !is_up);
+                    (start_y, is_up) = (row_y(row), !is_up);
                 }
             }
             self.draw_line(
                 if is_up { "life" } else { "dead" },
-                (x(node), from),
-                (x(node), bottom),
+                (node_x(node), start_y),
+                (node_x(node), bottom),
             );
         }
     }
@@ -198,26 +198,30 @@ impl<'a> Diagram<'a> {
             } => {
                 let is_right = *to >= node;
                 if early.is_some() {
-                    let (cx, cy) = (x(node), y(row));
+                    let (cx, cy) = (node_x(node), row_y(row));
                     let _ = write!(
                         self.marks,
                         "<circle class=\"early\" cx=\"{cx}\" cy=\"{cy}\" r=\"4\"/>"
                     );
                 }
                 if !self.finished_messages.contains(id) {
-                    let end = x(node) + if is_right { 60 } else { -60 };
-                    self.draw_line("open", (x(node), y(row)), (end, y(row) + 14));
+                    let end = node_x(node) + if is_right { 60 } else { -60 };
+                    self.draw_line("open", (node_x(node), row_y(row)), (end, row_y(row) + 14));
                 }
                 self.draw_label(node, row, "", is_right, &shorten_label(text));
             }
             What::Received { id, .. } => {
                 if let Some((sent_row, from)) = self.send_positions.get(id).copied() {
-                    self.draw_line("message", (x(from), y(sent_row)), (x(node), y(row)));
+                    self.draw_line(
+                        "message",
+                        (node_x(from), row_y(sent_row)),
+                        (node_x(node), row_y(row)),
+                    );
                 }
             }
             What::Lost { id, to, .. } => {
                 if let Some((sent_row, from)) = self.send_positions.get(id).copied() {
-                    let (from, to) = ((x(from), y(sent_row)), (x(*to), y(row)));
+                    let (from, to) = ((node_x(from), row_y(sent_row)), (node_x(*to), row_y(row)));
                     let end = (
                         from.0 + (to.0 - from.0) * 2 / 3,
                         from.1 + (to.1 - from.1) * 2 / 3,
@@ -235,7 +239,7 @@ impl<'a> Diagram<'a> {
             }
             What::Wrote { lsn, text, forced } => {
                 let class = if *forced { "record" } else { "record lazy" };
-                let (left, top) = (x(node) - 4, y(row) - 4);
+                let (left, top) = (node_x(node) - 4, row_y(row) - 4);
                 let _ = write!(
                     self.marks,
                     "<rect class=\"{class}\" x=\"{left}\" y=\"{top}\" width=\"8\" height=\"8\"/>"
@@ -249,7 +253,7 @@ impl<'a> Diagram<'a> {
                 );
             }
             What::Synced { upto } => {
-                let (cx, cy) = (x(node), y(row));
+                let (cx, cy) = (node_x(node), row_y(row));
                 let _ = write!(
                     self.marks,
                     "<circle class=\"synced\" cx=\"{cx}\" cy=\"{cy}\" r=\"4\"/>"
@@ -257,7 +261,7 @@ impl<'a> Diagram<'a> {
                 self.draw_label(node, row, "", true, &format!("{upto} on disk"));
             }
             What::Crashed { lost, .. } => {
-                self.draw_cross((x(node), y(row)), 7);
+                self.draw_cross((node_x(node), row_y(row)), 7);
                 let text = match lost {
                     0 => String::from("crashes"),
                     1 => String::from("crashes, 1 record lost"),
@@ -276,11 +280,11 @@ impl<'a> Diagram<'a> {
     }
 
     fn draw_step(&mut self, row: usize, text: &str) {
-        let (row_y, width) = (y(row), self.width());
+        let (center_y, width) = (row_y(row), self.width());
         self.draw_line(
             "rule",
-            (8, row_y - ROW_HEIGHT / 2),
-            (width, row_y - ROW_HEIGHT / 2),
+            (8, center_y - ROW_HEIGHT / 2),
+            (width, center_y - ROW_HEIGHT / 2),
         );
         let text = match text.char_indices().nth(48) {
             None => escape(text),
@@ -289,7 +293,7 @@ impl<'a> Diagram<'a> {
         let _ = write!(
             self.texts,
             "<text class=\"step\" x=\"10\" y=\"{}\">{text}</text>",
-            row_y + 4
+            center_y + 4
         );
     }
 
@@ -310,7 +314,7 @@ impl<'a> Diagram<'a> {
 
     fn finish(self, title: &str) -> String {
         let width = self.width();
-        let height = y(self.events.len()) + 24;
+        let height = row_y(self.events.len()) + 24;
         let mut out = format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" width=\"{width}\" height=\"{height}\">\
              <style>{STYLE}</style>\
@@ -325,7 +329,7 @@ impl<'a> Diagram<'a> {
             let _ = write!(
                 out,
                 "<text class=\"node\" x=\"{}\" y=\"{}\">{}</text>",
-                x(node),
+                node_x(node),
                 TOP_MARGIN - 28,
                 name(node)
             );

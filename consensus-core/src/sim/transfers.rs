@@ -88,7 +88,7 @@ impl Transfers {
                 nodes.swap_remove(rng.below(nodes.len() as u64) as usize);
             }
         }
-        let number = self.transfers.len() as u64;
+        let transfer_index = self.transfers.len() as u64;
         let mut updates = Vec::new();
         let mut writers: Vec<NodeId> = Vec::new();
         for node in nodes {
@@ -111,7 +111,7 @@ impl Transfers {
             if let Some(update) = updates.iter_mut().find(|update| update.node == *first) {
                 update.delta -= sum;
             }
-            let account = FIRST_WITNESS_ACCOUNT + number;
+            let account = FIRST_WITNESS_ACCOUNT + transfer_index;
             let witness = |node: &NodeId, delta| Update {
                 node: *node,
                 account,
@@ -124,21 +124,21 @@ impl Transfers {
             if others.is_empty() {
                 updates.push(Update {
                     node: *first,
-                    account: 2 * FIRST_WITNESS_ACCOUNT + number,
+                    account: 2 * FIRST_WITNESS_ACCOUNT + transfer_index,
                     delta: -1,
                 });
             }
         }
         self.transfers.push(Transfer {
-            age: number + 1,
+            age: transfer_index + 1,
             updates,
             outcome: ReportedOutcome::NotApplied,
         });
-        number as usize
+        transfer_index as usize
     }
 
-    fn check_transfer(&self, number: usize, transfer: &Transfer) -> Result<(), Violation> {
-        let account = FIRST_WITNESS_ACCOUNT + number as u64;
+    fn check_transfer(&self, transfer_index: usize, transfer: &Transfer) -> Result<(), Violation> {
+        let account = FIRST_WITNESS_ACCOUNT + transfer_index as u64;
         let mut nodes_by_effect = (Vec::new(), Vec::new());
         for update in transfer.updates.iter().filter(|u| u.account == account) {
             let audit = self.audits.get(&update.node);
@@ -147,7 +147,7 @@ impl Transfers {
                 None => nodes_by_effect.1.push(update.node),
                 Some(change) => {
                     let detail = format!(
-                        "transfer {number} was to change {} at node {} and changed {change}",
+                        "transfer {transfer_index} was to change {} at node {} and changed {change}",
                         update.delta, update.node
                     );
                     return Err(violation("exactly_once", detail));
@@ -157,7 +157,7 @@ impl Transfers {
         let (applied_nodes, unapplied_nodes) = nodes_by_effect;
         if !applied_nodes.is_empty() && !unapplied_nodes.is_empty() {
             let detail = format!(
-                "transfer {number} is at nodes {applied_nodes:?} and not at {unapplied_nodes:?}"
+                "transfer {transfer_index} is at nodes {applied_nodes:?} and not at {unapplied_nodes:?}"
             );
             return Err(violation("atomicity", detail));
         }
@@ -170,7 +170,7 @@ impl Transfers {
             return Ok(());
         }
         let detail = format!(
-            "transfer {number}: its client was told {:?}, and it is at nodes {applied_nodes:?}, not at {unapplied_nodes:?}",
+            "transfer {transfer_index}: its client was told {:?}, and it is at nodes {applied_nodes:?}, not at {unapplied_nodes:?}",
             transfer.outcome
         );
         Err(violation("told_is_done", detail))
@@ -179,8 +179,8 @@ impl Transfers {
     /// Checks that the shared accounts hold the sum of the committed transfers.
     fn check_sums(&self) -> Result<(), Violation> {
         let mut expected: BTreeMap<(NodeId, u64), i64> = BTreeMap::new();
-        for (number, transfer) in self.transfers.iter().enumerate() {
-            let account = FIRST_WITNESS_ACCOUNT + number as u64;
+        for (transfer_index, transfer) in self.transfers.iter().enumerate() {
+            let account = FIRST_WITNESS_ACCOUNT + transfer_index as u64;
             let witness = transfer.updates.iter().find(|u| u.account == account);
             let is_applied = witness.is_some_and(|witness| {
                 let audit = self.audits.get(&witness.node);
@@ -226,12 +226,12 @@ fn is_transient(reason: &[u8]) -> bool {
 
 impl Workload for Transfers {
     fn next(&mut self, client: u32, _now: Time, rng: &mut Chance) -> Bytes {
-        let number = match self.retries.remove(&client) {
-            Some(number) => number,
+        let transfer_index = match self.retries.remove(&client) {
+            Some(transfer_index) => transfer_index,
             None => self.new_transfer(rng),
         };
-        self.pending.insert(client, Some(number));
-        let transfer = &mut self.transfers[number];
+        self.pending.insert(client, Some(transfer_index));
+        let transfer = &mut self.transfers[transfer_index];
         transfer.outcome = ReportedOutcome::Unknown;
         encode(&Operation::Transfer {
             age: transfer.age,
@@ -241,7 +241,7 @@ impl Workload for Transfers {
     }
 
     fn answered(&mut self, client: u32, _now: Time, response: &Answer) {
-        let Some(Some(number)) = self.pending.remove(&client) else {
+        let Some(Some(transfer_index)) = self.pending.remove(&client) else {
             if let Some(Outcome::Holdings {
                 node,
                 changed,
@@ -260,18 +260,18 @@ impl Workload for Transfers {
             }
             return;
         };
-        let transfer = &mut self.transfers[number];
+        let transfer = &mut self.transfers[transfer_index];
         match (response, decode_outcome(response)) {
             (_, Some(Outcome::Committed { .. })) => transfer.outcome = ReportedOutcome::Committed,
             (_, Some(Outcome::Aborted { reason, .. })) => {
                 transfer.outcome = ReportedOutcome::NotApplied;
                 if is_transient(&reason) {
-                    self.retries.insert(client, number);
+                    self.retries.insert(client, transfer_index);
                 }
             }
             (Answer::Refused(_), _) => {
                 transfer.outcome = ReportedOutcome::NotApplied;
-                self.retries.insert(client, number);
+                self.retries.insert(client, transfer_index);
             }
             _ => {}
         }
@@ -315,8 +315,8 @@ impl Workload for Transfers {
             let detail = format!("only {} nodes report their accounts", self.audits.len());
             return Err(violation("accounts", detail));
         }
-        for (number, transfer) in self.transfers.iter().enumerate() {
-            self.check_transfer(number, transfer)?;
+        for (transfer_index, transfer) in self.transfers.iter().enumerate() {
+            self.check_transfer(transfer_index, transfer)?;
         }
         self.check_sums()?;
         let changes = self
@@ -325,11 +325,11 @@ impl Workload for Transfers {
             .flat_map(|audit| audit.balance_changes.values());
         conserved(0, changes.map(|change| i128::from(*change)), [])
             .map_err(|error| violation("conserved_totals", error.to_string()))?;
-        let count = self.transfers.len() as u64;
+        let transfer_count = self.transfers.len() as u64;
         Ok(vec![
-            ("atomicity", count),
-            ("told_is_done", count),
-            ("exactly_once", count),
+            ("atomicity", transfer_count),
+            ("told_is_done", transfer_count),
+            ("exactly_once", transfer_count),
             ("conserved_totals", self.audits.len() as u64),
             ("no_lock_without_transaction", self.audits.len() as u64),
         ])
@@ -350,7 +350,10 @@ mod tests {
 
     /// Checks one client's transfers over two nodes, given the reported outcomes and the transfers
     /// that each node applied.
-    fn verdict(outcomes: &[bool], applied_by_node: &[(u16, &[usize])]) -> Result<(), &'static str> {
+    fn verdict(
+        commit_flags: &[bool],
+        applied_by_node: &[(u16, &[usize])],
+    ) -> Result<(), &'static str> {
         let nodes = [NodeId(1), NodeId(2)];
         let mut rng = Chance::new(1, 1);
         let mut transfers = Transfers::draw(&nodes, &mut rng);
@@ -360,7 +363,7 @@ mod tests {
             boot: Boot(1),
             sequence: 1,
         };
-        for committed in outcomes {
+        for committed in commit_flags {
             transfers.next(0, Time::ZERO, &mut rng);
             let reason = Bytes::from_static(refusal::FUNDS);
             let outcome = match committed {
@@ -372,10 +375,12 @@ mod tests {
             };
             transfers.answered(0, Time::ZERO, &Answer::Done(encode(&outcome)));
         }
-        for (node, numbers) in applied_by_node {
+        for (node, transfer_indexes) in applied_by_node {
             let node = NodeId(*node);
             let mut changed: BTreeMap<u64, i64> = BTreeMap::new();
-            let applied_transfers = numbers.iter().map(|number| &transfers.transfers[*number]);
+            let applied_transfers = transfer_indexes
+                .iter()
+                .map(|index| &transfers.transfers[*index]);
             for update in applied_transfers
                 .flat_map(|t| &t.updates)
                 .filter(|u| u.node == node)

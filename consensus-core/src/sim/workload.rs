@@ -99,8 +99,8 @@ impl KeyValue {
         }
     }
 
-    fn key(key: u64) -> Bytes {
-        format!("k{key}").into()
+    fn key(key_number: u64) -> Bytes {
+        format!("k{key_number}").into()
     }
 
     /// All operations so far, except those that were definitely not executed.
@@ -183,9 +183,9 @@ impl Workload for KeyValue {
 
     fn closing(&self) -> Vec<Bytes> {
         (0..self.key_count)
-            .map(|key| {
+            .map(|key_number| {
                 kv::encode(&kv::Operation::Get {
-                    key: Self::key(key),
+                    key: Self::key(key_number),
                 })
             })
             .collect()
@@ -262,8 +262,8 @@ mod tests {
             let time = Time::from_nanos(10 * position);
             workload.next(0, time, &mut rng);
             let version = Version(1);
-            let written = kv::encode(&kv::Outcome::Written { position, version });
-            workload.answered(0, time, &Answer::Done(written));
+            let write_outcome = kv::encode(&kv::Outcome::Written { position, version });
+            workload.answered(0, time, &Answer::Done(write_outcome));
         }
         let violation = workload.judge().expect_err("one version, two writes");
         assert!(violation.detail.contains("two writes"), "{violation}");

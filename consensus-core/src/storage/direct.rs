@@ -68,28 +68,28 @@ impl Appender {
     ) -> io::Result<()> {
         debug_assert_eq!(offset % BLOCK, self.tail.len() as u64);
         let mut aligned_offset = offset - self.tail.len() as u64;
-        let bytes = usize::try_from(end - aligned_offset).unwrap_or(usize::MAX);
-        let buffer = self.buffer.aligned_slice(bytes.min(WRITE_BYTES_MAX));
-        let mut filled = self.tail.len();
-        buffer[..filled].copy_from_slice(&self.tail);
+        let write_len = usize::try_from(end - aligned_offset).unwrap_or(usize::MAX);
+        let buffer = self.buffer.aligned_slice(write_len.min(WRITE_BYTES_MAX));
+        let mut filled_len = self.tail.len();
+        buffer[..filled_len].copy_from_slice(&self.tail);
         for mut piece in pieces {
             while !piece.is_empty() {
-                if filled == buffer.len() {
+                if filled_len == buffer.len() {
                     write_all(file, buffer, aligned_offset)?;
-                    (aligned_offset, filled) = (aligned_offset + filled as u64, 0);
+                    (aligned_offset, filled_len) = (aligned_offset + filled_len as u64, 0);
                 }
                 let part;
-                (part, piece) = piece.split_at(piece.len().min(buffer.len() - filled));
-                buffer[filled..filled + part.len()].copy_from_slice(part);
-                filled += part.len();
+                (part, piece) = piece.split_at(piece.len().min(buffer.len() - filled_len));
+                buffer[filled_len..filled_len + part.len()].copy_from_slice(part);
+                filled_len += part.len();
             }
         }
-        let tail = partial_block(&buffer[..filled]).to_vec();
+        let tail = partial_block(&buffer[..filled_len]).to_vec();
         while aligned_offset < end {
-            let bytes = (end - aligned_offset).min(buffer.len() as u64) as usize;
-            buffer[filled..bytes].fill(0);
-            write_all(file, &buffer[..bytes], aligned_offset)?;
-            (aligned_offset, filled) = (aligned_offset + bytes as u64, 0);
+            let write_len = (end - aligned_offset).min(buffer.len() as u64) as usize;
+            buffer[filled_len..write_len].fill(0);
+            write_all(file, &buffer[..write_len], aligned_offset)?;
+            (aligned_offset, filled_len) = (aligned_offset + write_len as u64, 0);
         }
         self.tail = tail;
         Ok(())
@@ -106,11 +106,11 @@ fn partial_block(bytes: &[u8]) -> &[u8] {
 struct AlignedBuffer(Vec<u8>);
 
 impl AlignedBuffer {
-    fn aligned_slice(&mut self, bytes: usize) -> &mut [u8] {
-        if self.0.len() < bytes + BLOCK_BYTES {
-            self.0 = std::vec![0; bytes.next_power_of_two() + BLOCK_BYTES];
+    fn aligned_slice(&mut self, len: usize) -> &mut [u8] {
+        if self.0.len() < len + BLOCK_BYTES {
+            self.0 = std::vec![0; len.next_power_of_two() + BLOCK_BYTES];
         }
         let start = self.0.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
-        &mut self.0[start..start + bytes]
+        &mut self.0[start..start + len]
     }
 }

@@ -53,12 +53,12 @@ impl Files<'_> {
         retry_interrupted(|| self.0.list(dir))
     }
 
-    pub(super) fn read(self, file: &Path, limit: u64) -> io::Result<Vec<u8>> {
-        retry_interrupted(|| self.0.read(file, limit))
+    pub(super) fn read(self, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
+        retry_interrupted(|| self.0.read(path, limit))
     }
 
-    pub(super) fn read_written(self, file: &Path, limit: u64) -> io::Result<(Vec<u8>, usize)> {
-        retry_interrupted(|| self.0.read_written(file, limit))
+    pub(super) fn read_written(self, path: &Path, limit: u64) -> io::Result<(Vec<u8>, usize)> {
+        retry_interrupted(|| self.0.read_written(path, limit))
     }
 
     pub(super) fn create(self, file: &Path) -> io::Result<Box<dyn LogFile>> {
@@ -71,16 +71,16 @@ impl Files<'_> {
         Ok(Box::new(RetryingFile(file)))
     }
 
-    pub(super) fn open_direct(self, file: &Path) -> Option<Box<dyn LogFile>> {
-        Some(Box::new(RetryingFile(self.0.open_direct(file)?)))
+    pub(super) fn open_direct(self, path: &Path) -> Option<Box<dyn LogFile>> {
+        Some(Box::new(RetryingFile(self.0.open_direct(path)?)))
     }
 
     pub(super) fn rename(self, from: &Path, to: &Path) -> io::Result<()> {
         retry_removal(|| self.0.rename(from, to))
     }
 
-    pub(super) fn remove(self, file: &Path) -> io::Result<()> {
-        retry_removal(|| self.0.remove(file))
+    pub(super) fn remove(self, path: &Path) -> io::Result<()> {
+        retry_removal(|| self.0.remove(path))
     }
 
     /// Deletes a file, and returns it if its space is still to be freed.
@@ -133,8 +133,8 @@ impl Files<'_> {
         })
     }
 
-    pub(super) fn lock(self, file: &Path) -> io::Result<Option<Box<dyn Send>>> {
-        retry_interrupted(|| self.0.lock(file))
+    pub(super) fn lock(self, path: &Path) -> io::Result<Option<Box<dyn Send>>> {
+        retry_interrupted(|| self.0.lock(path))
     }
 
     pub(super) fn lock_dir(self, dir: &Path) -> io::Result<Option<Box<dyn Send>>> {

@@ -86,9 +86,9 @@ impl Founding {
     ///
     /// # Errors
     /// [`OpenError::Damaged`], [`OpenError::Version`] or [`OpenError::Io`].
-    pub fn read(files: &dyn FileSystem, dir: &Path) -> Result<Option<Self>, OpenError> {
+    pub fn read(file_system: &dyn FileSystem, dir: &Path) -> Result<Option<Self>, OpenError> {
         let file = Self::file(dir);
-        let bytes = match Files(files).read(&file, FILE_BYTES_MAX) {
+        let bytes = match Files(file_system).read(&file, FILE_BYTES_MAX) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(source) => {
@@ -102,7 +102,7 @@ impl Founding {
         };
         let text = str::from_utf8(&bytes).unwrap_or_default();
         let damage_error = |problem: &str| {
-            let remedy = match is_same_on_all_members(files, dir) {
+            let remedy = match is_same_on_all_members(file_system, dir) {
                 // A node that was readmitted with a new disk is not an initial member in its own
                 // file.
                 true => {
@@ -160,7 +160,9 @@ impl Founding {
                     let nodes = nodes.iter().map(|word| parse_node(word));
                     parsed.founders = Founders::Nodes(nodes.collect::<Result<_, _>>()?);
                 }
-                ["removed", last] => parsed.removed = last.parse().map(Lsn).map_err(|_| None)?,
+                ["removed", last_lsn] => {
+                    parsed.removed = last_lsn.parse().map(Lsn).map_err(|_| None)?
+                }
                 ["disk", owner, disk] => {
                     let disk = u128::from_str_radix(disk, 16).map_err(|_| None)?;
                     parsed.disks.insert(parse_node(owner)?, DiskId(disk));
@@ -204,10 +206,10 @@ impl Founding {
     ///
     /// # Errors
     /// Any I/O error.
-    pub fn write(&self, files: &dyn FileSystem, dir: &Path) -> io::Result<()> {
+    pub fn write(&self, file_system: &dyn FileSystem, dir: &Path) -> io::Result<()> {
         let temp_path = dir.join(TEMP_FILE_NAME);
         super::replace_file(
-            files,
+            file_system,
             &temp_path,
             &Self::file(dir),
             self.serialize().as_bytes(),
@@ -217,8 +219,8 @@ impl Founding {
 
 /// Whether the file in `dir` is the same on every initial member. On a node with several groups it
 /// is not, because it may record a removed replica, which must not vote again.
-fn is_same_on_all_members(files: &dyn FileSystem, dir: &Path) -> bool {
-    let names = Files(files).list(dir).unwrap_or_default();
+fn is_same_on_all_members(file_system: &dyn FileSystem, dir: &Path) -> bool {
+    let names = Files(file_system).list(dir).unwrap_or_default();
     let has_file = |file_name: &str| names.iter().any(|name| name == file_name);
     has_file("identity") && !has_file("groups")
 }

@@ -124,26 +124,28 @@ fn stream_records(
     reader: &dyn RecordReader,
     group: GroupId,
     mut next_lsn: Lsn,
-    last: Lsn,
+    last_lsn: Lsn,
 ) -> impl Iterator<Item = Result<Recovered, DiskFailure>> + '_ {
-    let mut buffered = Vec::new().into_iter();
+    let mut buffered_records = Vec::new().into_iter();
     iter::from_fn(move || {
-        if next_lsn > last {
+        if next_lsn > last_lsn {
             return None;
         }
-        let mut read = || {
-            if buffered.len() == 0 {
-                buffered = reader.read(group, next_lsn)?.into_iter();
+        let mut read_next = || {
+            if buffered_records.len() == 0 {
+                buffered_records = reader.read(group, next_lsn)?.into_iter();
             }
-            let record = buffered.next().filter(|record| record.lsn == next_lsn);
+            let record = buffered_records
+                .next()
+                .filter(|record| record.lsn == next_lsn);
             record.ok_or_else(|| DiskFailure::Broken {
                 operation: "read",
                 file: format!("the log of group {group}"),
                 reason: format!("record {next_lsn} is missing"),
             })
         };
-        let record = read();
-        next_lsn = if record.is_ok() { next_lsn } else { last }.next();
+        let record = read_next();
+        next_lsn = if record.is_ok() { next_lsn } else { last_lsn }.next();
         Some(record)
     })
 }

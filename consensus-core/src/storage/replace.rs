@@ -67,12 +67,12 @@ fn failed_at(step: Step) -> impl FnOnce(io::Error) -> Failure {
 /// # Errors
 /// Any I/O error, and if the file system cannot sync directories.
 pub fn replace_file(
-    files: &dyn FileSystem,
+    file_system: &dyn FileSystem,
     temp_path: &Path,
     target: &Path,
     bytes: &[u8],
 ) -> io::Result<()> {
-    let result = Files(files).replace(temp_path, target, bytes);
+    let result = Files(file_system).replace(temp_path, target, bytes);
     result.map_err(|(_, error)| error)
 }
 

@@ -54,15 +54,15 @@ mod tests {
         let dir = tempfile::tempdir()?;
         let path = dir.path().join("segment");
         fs::write(&path, vec![7; FILE_BYTES as usize])?;
-        let observer = RealFileSystem.open(&path)?;
-        let mut rest = Files(&RealFileSystem).unlink(&path)?;
+        let open_handle = RealFileSystem.open(&path)?;
+        let mut unlinked_file = Files(&RealFileSystem).unlink(&path)?;
         assert!(!path.exists());
-        let mut lengths = vec![];
-        while let Some(file) = rest {
-            lengths.push(observer.length()? / STEP_BYTES);
-            rest = file.shrink(STEP_BYTES);
+        let mut lengths_in_steps = vec![];
+        while let Some(file) = unlinked_file {
+            lengths_in_steps.push(open_handle.length()? / STEP_BYTES);
+            unlinked_file = file.shrink(STEP_BYTES);
         }
-        assert_eq!(lengths, [3, 2, 1]);
+        assert_eq!(lengths_in_steps, [3, 2, 1]);
         Ok(())
     }
 

@@ -43,12 +43,12 @@ impl Ballot {
         }
     }
 
-    /// A ballot of the same owner in the first round above both `self` and `seen`. Returns `None`
+    /// A ballot of the same owner in the first round above both `self` and `seen_ballot`. Returns `None`
     /// if the rounds are exhausted, which only a hostile peer can cause.
     #[inline]
     #[must_use]
-    pub fn above(self, seen: Self) -> Option<Self> {
-        let round = self.round.max(seen.round).checked_add(1)?;
+    pub fn above(self, seen_ballot: Self) -> Option<Self> {
+        let round = self.round.max(seen_ballot.round).checked_add(1)?;
         (round < Self::ROUND_LIMIT).then_some(Self { round, ..self })
     }
 

@@ -99,7 +99,7 @@ impl Index {
     }
 }
 
-macro_rules! shown_as_number {
+macro_rules! display_as_number {
     ($($name:ident $prefix:literal),*) => {$(
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -108,9 +108,9 @@ macro_rules! shown_as_number {
         }
     )*};
 }
-shown_as_number!(NodeId "", Boot "", GroupId "", Token "", Sequence "", Lsn "", Index "");
+display_as_number!(NodeId "", Boot "", GroupId "", Token "", Sequence "", Lsn "", Index "");
 
-macro_rules! shown_as_hex {
+macro_rules! display_as_hex {
     ($($name:ident),*) => {$(
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -119,4 +119,4 @@ macro_rules! shown_as_hex {
         }
     )*};
 }
-shown_as_hex!(ClusterId, DiskId, ClientId);
+display_as_hex!(ClusterId, DiskId, ClientId);

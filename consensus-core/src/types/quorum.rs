@@ -115,9 +115,9 @@ impl Tally {
         let Some(position) = members.position(node) else {
             return false;
         };
-        let before = self.0;
+        let bits_before = self.0;
         self.0 |= 1 << position;
-        self.0 != before
+        self.0 != bits_before
     }
 
     /// Whether `node` is counted.
@@ -153,11 +153,11 @@ impl Tally {
     }
 }
 
-/// The smallest number of nodes that is more than half of `members`.
+/// The smallest number of nodes that is more than half of `member_count`.
 #[inline]
 #[must_use]
-pub const fn majority(members: usize) -> usize {
-    members / 2 + 1
+pub const fn majority(member_count: usize) -> usize {
+    member_count / 2 + 1
 }
 
 /// Quorums defined by a size per phase \[Howard16\]. Every phase 1 quorum intersects every phase 2
@@ -177,31 +177,35 @@ pub struct Flexible {
 }
 
 impl Flexible {
-    /// Creates a system in which phase 1 needs `phase1` members and phase 2 needs `phase2`.
+    /// Creates a system in which phase 1 needs `phase1_size` members and phase 2 needs `phase2_size`.
     ///
     /// # Errors
     /// If a size is out of range, or if quorums of the two phases could be disjoint.
-    pub fn new(members: Members, phase1: usize, phase2: usize) -> Result<Self, QuorumError> {
-        let count = members.count();
-        for size in [phase1, phase2] {
-            if size == 0 || size > count {
+    pub fn new(
+        members: Members,
+        phase1_size: usize,
+        phase2_size: usize,
+    ) -> Result<Self, QuorumError> {
+        let member_count = members.count();
+        for size in [phase1_size, phase2_size] {
+            if size == 0 || size > member_count {
                 return Err(QuorumError::Size {
                     size,
-                    members: count,
+                    members: member_count,
                 });
             }
         }
-        if phase1 + phase2 <= count {
+        if phase1_size + phase2_size <= member_count {
             return Err(QuorumError::NoOverlap {
-                phase1,
-                phase2,
-                members: count,
+                phase1: phase1_size,
+                phase2: phase2_size,
+                members: member_count,
             });
         }
         Ok(Self {
             members,
-            phase1,
-            phase2,
+            phase1: phase1_size,
+            phase2: phase2_size,
         })
     }
 
@@ -330,10 +334,10 @@ impl Joint {
             values[..count].sort_unstable();
             values[count - majority(count)]
         };
-        let incoming = majority_value(&self.incoming);
-        self.outgoing
-            .as_ref()
-            .map_or(incoming, |outgoing| incoming.min(majority_value(outgoing)))
+        let incoming_value = majority_value(&self.incoming);
+        self.outgoing.as_ref().map_or(incoming_value, |outgoing| {
+            incoming_value.min(majority_value(outgoing))
+        })
     }
 }
 
@@ -377,8 +381,8 @@ mod tests {
     /// Compares `reached` with a slow reference that tests every value for a quorum.
     #[test]
     fn reached_agrees_with_counting() {
-        for values in 0..4u64.pow(4) {
-            let value_of = |node: NodeId| values / 4u64.pow(u32::from(node.0) - 1) % 4;
+        for packed_values in 0..4u64.pow(4) {
+            let value_of = |node: NodeId| packed_values / 4u64.pow(u32::from(node.0) - 1) % 4;
             let three_members = Members::new([NodeId(1), NodeId(2), NodeId(3)]).expect("distinct");
             let pair = Members::new([NodeId(3), NodeId(4)]).expect("distinct");
             for voters in [

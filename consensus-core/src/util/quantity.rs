@@ -122,7 +122,7 @@ pub fn count(text: &str) -> Result<u64, QuantityError> {
 }
 
 impl QuantityKind {
-    fn invalid(&self, problem: &str) -> QuantityError {
+    fn invalid_error(&self, problem: &str) -> QuantityError {
         let Self { name, example, .. } = self;
         QuantityError(format!("{problem}; write {name} such as {example}"))
     }
@@ -143,7 +143,7 @@ impl QuantityKind {
             )));
         }
         match number {
-            "" => Err(self.invalid("not a number")),
+            "" => Err(self.invalid_error("not a number")),
             number => Ok((number, unit.trim())),
         }
     }
@@ -152,11 +152,11 @@ impl QuantityKind {
     fn scale(&self, number: &str, unit: &str) -> Result<u64, QuantityError> {
         let units = || self.units.iter();
         let exact_match = units().find(|(name, _)| *name == unit);
-        let any_case = || units().find(|(name, _)| name.eq_ignore_ascii_case(unit));
-        let Some((_, factor)) = exact_match.or_else(any_case) else {
+        let case_insensitive_match = || units().find(|(name, _)| name.eq_ignore_ascii_case(unit));
+        let Some((_, factor)) = exact_match.or_else(case_insensitive_match) else {
             let unit_names: Vec<_> = units().map(|(name, _)| *name).collect();
             let unit_names = unit_names.join(" ");
-            return Err(self.invalid(&format!(
+            return Err(self.invalid_error(&format!(
                 "`{unit}` is not one of the units {}",
                 unit_names.trim()
             )));
@@ -171,10 +171,10 @@ impl QuantityKind {
         match value {
             Some((value, scale)) if self.truncates || value % scale == 0 => {
                 u64::try_from(value / scale)
-                    .map_err(|_| self.invalid(&format!("{number}{unit} is too large")))
+                    .map_err(|_| self.invalid_error(&format!("{number}{unit} is too large")))
             }
-            Some(_) => Err(self.invalid(&format!("{number}{unit} is not a whole number"))),
-            None => Err(self.invalid(&format!("`{number}` is not a number"))),
+            Some(_) => Err(self.invalid_error(&format!("{number}{unit} is not a whole number"))),
+            None => Err(self.invalid_error(&format!("`{number}` is not a number"))),
         }
     }
 }

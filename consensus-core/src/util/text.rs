@@ -70,10 +70,10 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
     }
     let mut normalized = String::with_capacity(text.len());
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    for part in text.split_inclusive('\n') {
-        let end = if part.ends_with('\n') { "\n" } else { "" };
-        normalized.push_str(part.trim_end());
-        normalized.push_str(end);
+    for line in text.split_inclusive('\n') {
+        let line_ending = if line.ends_with('\n') { "\n" } else { "" };
+        normalized.push_str(line.trim_end());
+        normalized.push_str(line_ending);
     }
     Ok(normalized)
 }
@@ -110,8 +110,8 @@ fn utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String, TextE
 
 /// The line number, starting at 1, of the byte at `offset`.
 fn line_number(bytes: &[u8], offset: usize) -> usize {
-    let before = bytes.iter().take(offset);
-    1 + before.filter(|byte| **byte == b'\n').count()
+    let preceding_bytes = bytes.iter().take(offset);
+    1 + preceding_bytes.filter(|byte| **byte == b'\n').count()
 }
 
 /// Replaces typographic quotes and spaces with their ASCII forms. Text between ASCII quotes on one
@@ -133,15 +133,15 @@ pub fn typed(text: &str) -> String {
                 plain.push('\n');
             }
             // A string opened by an ASCII quote is closed only by the same character.
-            (Some((open, true)), _) => {
+            (Some((opening_quote, true)), _) => {
                 plain.push(character);
-                if character == '\\' && open == '"' {
+                if character == '\\' && opening_quote == '"' {
                     plain.extend(characters.next_if(|next| *next != '\n'));
-                } else if character == open {
+                } else if character == opening_quote {
                     open_quote = None;
                 }
             }
-            (Some((open, false)), Some(quote)) if quote == open => {
+            (Some((opening_quote, false)), Some(quote)) if quote == opening_quote => {
                 open_quote = None;
                 plain.push(quote);
             }
@@ -178,8 +178,8 @@ mod tests {
 
     const PLAIN: &str = "# a\nname = \"ö\"\n\nlast";
 
-    fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
-        text.encode_utf16().flat_map(bytes).collect()
+    fn utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(to_bytes).collect()
     }
 
     #[test]

@@ -302,10 +302,10 @@ macro_rules! numbers {
             }
             #[inline]
             fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
-                let what = stringify!($name);
-                <$inner>::try_from(input.varint(what)?)
+                let type_name = stringify!($name);
+                <$inner>::try_from(input.varint(type_name)?)
                     .map(Self)
-                    .map_err(|_| DecodeError::OutOfRange { what })
+                    .map_err(|_| DecodeError::OutOfRange { what: type_name })
             }
         }
     )*};

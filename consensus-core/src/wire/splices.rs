@@ -55,8 +55,8 @@ impl Splices {
         let end = self.payloads.last().map_or(0, |(offset, _)| *offset);
         let mut start = 0;
         let pairs = self.payloads.iter().flat_map(move |(offset, payload)| {
-            let before = &buffer[core::mem::replace(&mut start, *offset)..*offset];
-            [before, &payload[..]]
+            let inline_bytes = &buffer[core::mem::replace(&mut start, *offset)..*offset];
+            [inline_bytes, &payload[..]]
         });
         let pieces = pairs.chain([&buffer[end..]]);
         pieces.filter(|piece| !piece.is_empty())
@@ -92,10 +92,10 @@ mod tests {
 
     #[test]
     fn a_spliced_encoding_equals_the_plain_one_and_shares_large_payloads() {
-        for (bytes, shared_bytes) in [(9, 0), (SPLICED_BYTES_MIN, 2 * SPLICED_BYTES_MIN)] {
+        for (payload_len, shared_bytes) in [(9, 0), (SPLICED_BYTES_MIN, 2 * SPLICED_BYTES_MIN)] {
             let mut commands = Commands::default();
-            (1..=3).for_each(|fill| commands.push(&vec![fill; bytes]));
-            let (first, value) = (Index(1), Bytes::from(vec![7; bytes]));
+            (1..=3).for_each(|fill| commands.push(&vec![fill; payload_len]));
+            let (first, value) = (Index(1), Bytes::from(vec![7; payload_len]));
             let run = commands.place(Place {
                 first,
                 ..Place::default()

@@ -38,7 +38,7 @@ impl Completion for OrderRecorder {
 #[test]
 fn a_record_does_not_wait_for_the_bulk_writes_of_another_group() {
     let disk = formatted_disk();
-    let order = OrderRecorder::default();
+    let recorder = OrderRecorder::default();
     let options = Options {
         segment_bytes: 32 << 20,
         ..test_options()
@@ -48,13 +48,13 @@ fn a_record_does_not_wait_for_the_bulk_writes_of_another_group() {
         dir(),
         IDENTITY,
         options,
-        order.clone(),
+        recorder.clone(),
     );
     let mut wal = opened.unwrap().wal;
     let wait_durable = |group, lsn| {
         let is_durable =
             |observed: &ObservedReports| observed.durable.get(&group) >= Some(&Lsn(lsn));
-        order.0.wait_until("durable", is_durable);
+        recorder.0.wait_until("durable", is_durable);
     };
     wal.append(batch(BULK_GROUP, 1, &[b"known"]));
     wal.append(batch(QUIET_GROUP, 1, &[b"known"]));
@@ -71,11 +71,15 @@ fn a_record_does_not_wait_for_the_bulk_writes_of_another_group() {
     disk.set_stalled(false);
     wait_durable(BULK_GROUP, 14);
     wait_durable(QUIET_GROUP, 2);
-    let order = order.1.lock().unwrap();
-    let position_of = |report| order.iter().position(|observed| *observed == report);
+    let durable_order = recorder.1.lock().unwrap();
+    let position_of = |report| {
+        durable_order
+            .iter()
+            .position(|observed| *observed == report)
+    };
     assert!(
         position_of((QUIET_GROUP, Lsn(2))) < position_of((BULK_GROUP, Lsn(14))),
-        "{order:?}"
+        "{durable_order:?}"
     );
 }
 
@@ -103,8 +107,15 @@ impl Completion for ContinuousAppender {
 fn a_busy_log_notices_that_its_disk_has_room_again() {
     let disk = formatted_disk();
     let appender = ContinuousAppender::default();
-    let files = Arc::new(disk.clone());
-    let opened = Wal::open_on(files, dir(), IDENTITY, test_options(), appender.clone()).unwrap();
+    let file_system = Arc::new(disk.clone());
+    let opened = Wal::open_on(
+        file_system,
+        dir(),
+        IDENTITY,
+        test_options(),
+        appender.clone(),
+    )
+    .unwrap();
     set_faults(&disk, |faults| faults.files_cannot_grow = true);
     let mut wal = appender.1.lock().unwrap();
     wal.insert(opened.wal).append(record(1, &payload(0)));
@@ -114,9 +125,9 @@ fn a_busy_log_notices_that_its_disk_has_room_again() {
         .wait_until("full", |observed| !observed.disk_full_reports.is_empty());
     set_faults(&disk, |_| {});
     // These syncs take far longer than the log's retry interval.
-    let last = Lsn(observed.durable().0 + 200_000);
+    let target_lsn = Lsn(observed.durable().0 + 200_000);
     let observed = appender.0.wait_until("done", |observed| {
-        observed.disk_full_reports.len() == 2 || observed.durable() >= last
+        observed.disk_full_reports.len() == 2 || observed.durable() >= target_lsn
     });
     let wal = appender.1.lock().unwrap().take();
     drop(wal);

@@ -19,15 +19,16 @@ use std::{path::PathBuf, sync::Arc};
 use tempfile::TempDir;
 
 fn expect_open_error(disk: &FaultyDisk) -> OpenError {
-    let before = (disk.paths(), disk.bytes(&segment_path(1)));
+    let files_before = (disk.paths(), disk.bytes(&segment_path(1)));
     let error = recovered_count(disk).expect_err("the log opens");
-    let after = (disk.paths(), disk.bytes(&segment_path(1)));
-    let lock = dir().join("lock");
-    let without_lock = |names: &[PathBuf]| names.iter().filter(|n| **n != lock).cloned().collect();
+    let files_after = (disk.paths(), disk.bytes(&segment_path(1)));
+    let lock_path = dir().join("lock");
+    let without_lock =
+        |names: &[PathBuf]| names.iter().filter(|n| **n != lock_path).cloned().collect();
     let (names_before, names_after): (Vec<_>, Vec<_>) =
-        (without_lock(&before.0), without_lock(&after.0));
+        (without_lock(&files_before.0), without_lock(&files_after.0));
     assert!(
-        names_before == names_after && before.1 == after.1,
+        names_before == names_after && files_before.1 == files_after.1,
         "a rejected log was changed"
     );
     error
@@ -120,8 +121,11 @@ fn an_inspection_shows_the_segments_that_can_be_read() {
         other => panic!("{other:?}"),
     }
     let readable_records = read_damaged_group(&disk, dir(), GROUP).unwrap();
-    let last = intact_inspection.segments[0].records[&GROUP].last;
-    assert_eq!(readable_records.last().map(|record| record.lsn), Some(last));
+    let last_lsn = intact_inspection.segments[0].records[&GROUP].last;
+    assert_eq!(
+        readable_records.last().map(|record| record.lsn),
+        Some(last_lsn)
+    );
 }
 
 /// ST-03 in every group but the last, of every segment.
@@ -134,17 +138,17 @@ fn corruption_in_any_segment_names_the_first_lost_record() {
             assert!(number > 3);
             break;
         }
-        for start in group_offsets(&image, number) {
+        for group_offset in group_offsets(&image, number) {
             lsn += 1;
             if lsn > 7 {
                 break;
             }
-            for offset in [start + 20, start + 60] {
+            for offset in [group_offset + 20, group_offset + 60] {
                 let disk = image.copy();
                 disk.damage(&segment_path(number), |bytes| bytes[offset] ^= 0x10);
                 let damage = expect_damage(&disk);
                 assert_eq!(damage.file, segment_path(number));
-                assert_eq!(damage.offset, start as u64);
+                assert_eq!(damage.offset, group_offset as u64);
                 assert_eq!(damage.lost, Some((GROUP, Lsn(lsn))));
                 let readable_records = read_damaged_group(&disk, dir(), GROUP).unwrap();
                 let readable_lsns: Vec<_> =
@@ -195,16 +199,16 @@ fn st_10_an_older_copy_of_the_newest_segment_is_rejected_after_a_stop() {
 #[test]
 fn st_10_an_older_copy_of_the_identity_is_rejected() {
     let disk = stopped_log();
-    let identity = dir().join("identity");
-    let older_copy = disk.bytes(&identity);
+    let identity_path = dir().join("identity");
+    let older_copy = disk.bytes(&identity_path);
     let (mut opened, reports) = open(&disk);
     append_range(&mut opened, &reports, 4..=4);
     drop(opened);
-    disk.put(&identity, older_copy);
+    disk.put(&identity_path, older_copy);
     let OpenError::OlderCopy { file, why } = expect_open_error(&disk) else {
         panic!("taken");
     };
-    assert_eq!(file, identity);
+    assert_eq!(file, identity_path);
     assert!(why.contains("segment 2"), "{why}");
 }
 
@@ -231,7 +235,7 @@ fn st_10_a_segment_of_another_branch_of_history_is_rejected() {
 /// ST-11: a segment of another cluster, of another node, of another disk; and a segment with the wrong number.
 #[test]
 fn st_11_a_file_of_another_node_is_rejected() {
-    let others = [
+    let foreign_identities = [
         (
             "cluster",
             Identity {
@@ -250,9 +254,9 @@ fn st_11_a_file_of_another_node_is_rejected() {
         ),
         ("disk", IDENTITY, DiskId(0xd2)),
     ];
-    for (field, identity, id) in others {
+    for (field, identity, disk_id) in foreign_identities {
         let other_disk = FaultyDisk::default();
-        format_on(&other_disk, dir(), identity, id).unwrap();
+        format_on(&other_disk, dir(), identity, disk_id).unwrap();
         let reports = Reports::default();
         let files = Arc::new(other_disk.clone());
         let mut opened =
@@ -262,12 +266,14 @@ fn st_11_a_file_of_another_node_is_rejected() {
         let disk = stopped_log();
         disk.put(&segment_path(1), other_disk.bytes(&segment_path(1)));
         let OpenError::Foreign {
-            what: actual, file, ..
+            what: actual_field,
+            file,
+            ..
         } = expect_open_error(&disk)
         else {
             panic!("not foreign");
         };
-        assert_eq!((actual, file), (field, segment_path(1)));
+        assert_eq!((actual_field, file), (field, segment_path(1)));
     }
     let disk = multi_segment_log(small_segments(), 6);
     disk.put(&segment_path(2), disk.bytes(&segment_path(3)));
@@ -279,16 +285,18 @@ fn st_11_a_file_of_another_node_is_rejected() {
 #[test]
 fn st_12_a_misdirected_write_is_found() {
     let image = stopped_log();
-    let starts = group_offsets(&image, 1);
-    for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 1)] {
+    let group_starts = group_offsets(&image, 1);
+    for (source_group, target_group) in [(0, 1), (1, 0), (0, 2), (2, 1)] {
         let disk = image.copy();
         disk.damage(&segment_path(1), |bytes| {
-            let sector = bytes[starts[from]..starts[from] + 512].to_vec();
-            bytes[starts[to]..starts[to] + 512].copy_from_slice(&sector);
+            let sector =
+                bytes[group_starts[source_group]..group_starts[source_group] + 512].to_vec();
+            bytes[group_starts[target_group]..group_starts[target_group] + 512]
+                .copy_from_slice(&sector);
         });
         let damage = expect_damage(&disk);
-        assert_eq!(damage.offset, starts[to] as u64);
-        assert_eq!(damage.lost, Some((GROUP, Lsn(to as u64 + 1))));
+        assert_eq!(damage.offset, group_starts[target_group] as u64);
+        assert_eq!(damage.lost, Some((GROUP, Lsn(target_group as u64 + 1))));
     }
 }
 
@@ -296,33 +304,33 @@ fn st_12_a_misdirected_write_is_found() {
 #[test]
 fn st_13_a_lost_write_is_found_when_anything_follows() {
     let image = crashed_log();
-    let starts = group_offsets(&image, 1);
-    for lost in 0..2 {
+    let group_starts = group_offsets(&image, 1);
+    for lost_group in 0..2 {
         let disk = image.copy();
         disk.damage(&segment_path(1), |bytes| {
-            bytes[starts[lost]..starts[lost + 1]].fill(0);
+            bytes[group_starts[lost_group]..group_starts[lost_group + 1]].fill(0);
         });
         let damage = expect_damage(&disk);
-        assert_eq!(damage.offset, starts[lost] as u64);
-        assert_eq!(damage.lost, Some((GROUP, Lsn(lost as u64 + 1))));
+        assert_eq!(damage.offset, group_starts[lost_group] as u64);
+        assert_eq!(damage.lost, Some((GROUP, Lsn(lost_group as u64 + 1))));
     }
     // In a log that was stopped, even the loss of the very last group is detected.
     let disk = stopped_log();
-    let last = group_offsets(&disk, 1)[3];
-    disk.damage(&segment_path(1), |bytes| bytes[last..].fill(0));
-    assert_eq!(expect_damage(&disk).offset, last as u64);
+    let last_group_offset = group_offsets(&disk, 1)[3];
+    disk.damage(&segment_path(1), |bytes| bytes[last_group_offset..].fill(0));
+    assert_eq!(expect_damage(&disk).offset, last_group_offset as u64);
 }
 
 /// S12: a file is missing.
 #[test]
 fn a_missing_file_is_named() {
     let image = multi_segment_log(small_segments(), 6);
-    let newest = (1..)
+    let newest_segment = (1..)
         .take_while(|n| image.paths().contains(&segment_path(*n)))
         .last()
         .unwrap();
-    assert!(newest > 3);
-    for number in 1..=newest {
+    assert!(newest_segment > 3);
+    for number in 1..=newest_segment {
         let disk = image.copy();
         disk.delete(&segment_path(number));
         let missing_file = match recovered_count(&disk) {
@@ -362,9 +370,9 @@ fn every_record_is_found_at_its_offset() {
 #[test]
 fn an_inspection_shows_groups_seals_and_the_torn_tail() {
     let disk = crashed_log();
-    let before: Vec<_> = disk.paths();
+    let paths_before: Vec<_> = disk.paths();
     let inspection = inspect_on(&disk, dir()).unwrap();
-    assert_eq!(disk.paths(), before);
+    assert_eq!(disk.paths(), paths_before);
     assert!(inspection.problem.is_none() && inspection.torn.is_none());
     let summary = &inspection.segments[0];
     assert_eq!(
@@ -374,8 +382,8 @@ fn an_inspection_shows_groups_seals_and_the_torn_tail() {
     assert_eq!(summary.records[&GROUP].last, Lsn(3));
 
     disk.damage(&segment_path(1), |bytes| {
-        let last = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-        bytes[last] ^= 1;
+        let last_offset = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+        bytes[last_offset] ^= 1;
     });
     let inspection = inspect_on(&disk, dir()).unwrap();
     assert!(inspection.problem.is_none() && inspection.torn.is_some());

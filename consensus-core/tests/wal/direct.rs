@@ -32,11 +32,11 @@ fn direct_io_disk(alignment: usize) -> FaultyDisk {
 fn records() -> Vec<(u64, Vec<u8>)> {
     let short_lengths = (0..40).map(|step| step * 509);
     let large_lengths = [33 << 10, 1, (4 << 20) - 600, 9 << 20, 1, 4096 - 72, 1];
-    let bytes =
+    let record_bytes =
         |lsn: u64, length| (0..length).map(move |offset: usize| (offset % 251) as u8 ^ lsn as u8);
     (1..)
         .zip(short_lengths.chain(large_lengths))
-        .map(|(lsn, length)| (lsn, bytes(lsn, length).collect()))
+        .map(|(lsn, length)| (lsn, record_bytes(lsn, length).collect()))
         .collect()
 }
 
@@ -62,12 +62,12 @@ fn direct_and_buffered_writes_produce_identical_logs() {
                 append_and_wait(&mut opened.wal, &reports, lsn, &bytes);
             }
         }
-        let [buffered, others @ ..] = &disks;
-        assert!(others[0].state().direct_writes >= 40);
-        for disk in others {
-            assert_eq!(disk.paths(), buffered.paths());
-            for name in disk.paths() {
-                assert!(disk.bytes(&name) == buffered.bytes(&name), "{name:?}");
+        let [buffered_disk, direct_disks @ ..] = &disks;
+        assert!(direct_disks[0].state().direct_writes >= 40);
+        for disk in direct_disks {
+            assert_eq!(disk.paths(), buffered_disk.paths());
+            for path in disk.paths() {
+                assert!(disk.bytes(&path) == buffered_disk.bytes(&path), "{path:?}");
             }
         }
     }
@@ -88,20 +88,24 @@ fn no_crash_loses_an_acknowledged_record() {
 /// within it.
 #[test]
 fn a_write_that_finds_the_disk_full_is_tried_again() {
-    for nth in 1..=18 {
+    for nth_write in 1..=18 {
         let disk = direct_io_disk(BLOCK_BYTES);
         let (mut opened, reports) = open(&disk);
         let mut state = disk.state();
         state.faults = Default::default();
-        state.faults.full_at_write = Some(nth);
+        state.faults.full_at_write = Some(nth_write);
         drop(state);
         append_range(&mut opened, &reports, 1..=18);
         assert_eq!(
             reports.current().disk_full_reports.first(),
             Some(&true),
-            "write {nth}"
+            "write {nth_write}"
         );
-        assert_eq!(recovered_count(&disk.copy()).unwrap(), 18, "write {nth}");
+        assert_eq!(
+            recovered_count(&disk.copy()).unwrap(),
+            18,
+            "write {nth_write}"
+        );
     }
 }
 
@@ -153,17 +157,17 @@ fn a_snapshot_is_the_same_file_as_without_direct_writes() {
         .map(|(_, bytes)| bytes.into())
         .collect();
     for chunks in [&all_chunks[..0], &all_chunks[..9], &all_chunks[..]] {
-        let files = [None, Some(BLOCK_BYTES), Some(2 * BLOCK_BYTES)].map(|alignment| {
+        let file_contents = [None, Some(BLOCK_BYTES), Some(2 * BLOCK_BYTES)].map(|alignment| {
             let disk = FaultyDisk::default();
             disk.state().direct_alignment = alignment;
             let stored = open_store(&disk).keep(&manifest(1), chunks.iter().cloned());
             assert!(alignment != Some(BLOCK_BYTES) || disk.state().direct_writes > 0);
-            let crashed = disk.state().crash(0);
-            assert!(read(&open_store(&crashed), 1).unwrap() == chunks);
-            let bytes = crashed.bytes(&first_file(&crashed));
+            let crashed_disk = disk.state().crash(0);
+            assert!(read(&open_store(&crashed_disk), 1).unwrap() == chunks);
+            let bytes = crashed_disk.bytes(&first_file(&crashed_disk));
             assert_eq!(stored.unwrap().size, bytes.len() as u64);
             bytes
         });
-        assert!(files.iter().all(|file| *file == files[0]));
+        assert!(file_contents.iter().all(|file| *file == file_contents[0]));
     }
 }

@@ -54,16 +54,16 @@ fn write_records(
 
 /// After a crash that keeps any subset of the unsynced writes, the log holds every acknowledged
 /// record.
-fn assert_survives_crashes(disk: &FaultyDisk, acknowledged: Lsn, case: &str) -> u64 {
+fn assert_survives_crashes(disk: &FaultyDisk, acknowledged_lsn: Lsn, case: &str) -> u64 {
     let state = disk.state().clone();
     // All subsets of a few changes. Of many changes: none, all, each one alone, and all but each one.
-    let pending = state.pending_changes();
+    let pending_count = state.pending_changes();
     let full_mask = 1_u64
-        .checked_shl(pending as u32)
+        .checked_shl(pending_count as u32)
         .map_or(u64::MAX, |n| n - 1);
-    let survivor_masks: Vec<u64> = match pending {
+    let survivor_masks: Vec<u64> = match pending_count {
         0..=6 => (0..=full_mask).collect(),
-        _ => (0..pending as u32)
+        _ => (0..pending_count as u32)
             .flat_map(|bit| [1 << bit, full_mask ^ (1 << bit)])
             .chain([0, full_mask])
             .collect(),
@@ -72,15 +72,17 @@ fn assert_survives_crashes(disk: &FaultyDisk, acknowledged: Lsn, case: &str) -> 
         let image = state.crash(*survivor_mask);
         let opened = open_with(&image, &Reports::default(), small_segments())
             .unwrap_or_else(|error| panic!("{case}, kept {survivor_mask:b}: {error}"));
-        let last = opened.durable(GROUP);
+        let last_lsn = opened.durable(GROUP);
         assert!(
-            last >= acknowledged,
-            "{case}, kept {survivor_mask:b}: lost after {last}"
+            last_lsn >= acknowledged_lsn,
+            "{case}, kept {survivor_mask:b}: lost after {last_lsn}"
         );
         let recovered = contents(&opened.records);
-        let first = recovered.first().map_or(last.0 + 1, |(lsn, _)| *lsn);
-        assert!(first <= RELEASE_LSN, "{case}: starts with {first}");
-        let expected: Vec<_> = (first..=last.0).map(|lsn| (lsn, payload(lsn))).collect();
+        let first_lsn = recovered.first().map_or(last_lsn.0 + 1, |(lsn, _)| *lsn);
+        assert!(first_lsn <= RELEASE_LSN, "{case}: starts with {first_lsn}");
+        let expected: Vec<_> = (first_lsn..=last_lsn.0)
+            .map(|lsn| (lsn, payload(lsn)))
+            .collect();
         assert!(
             recovered == expected,
             "{case}: other records than were written"
@@ -126,10 +128,10 @@ const WRITE_PATH_OPERATIONS: [Operation; 8] = [
 #[test]
 fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
     let (mut coverage, mut image_count) = (Coverage::default(), 0);
-    for nth in 1.. {
+    for nth_call in 1.. {
         let disk = formatted_disk();
         let failure_plan = FailurePlan {
-            first_call: nth,
+            first_call: nth_call,
             is_persistent: false,
             kind: io::ErrorKind::Other,
         };
@@ -143,7 +145,10 @@ fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
                 (reports.current(), false)
             }
             Err(error) => {
-                assert!(matches!(error, OpenError::Io { .. }), "call {nth}: {error}");
+                assert!(
+                    matches!(error, OpenError::Io { .. }),
+                    "call {nth_call}: {error}"
+                );
                 (ObservedReports::default(), true)
             }
         };
@@ -151,7 +156,7 @@ fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
             break;
         };
         coverage.record(failed_operation);
-        let case = format!("call {nth}, {failed_operation:?}");
+        let case = format!("call {nth_call}, {failed_operation:?}");
         // Reading or removing leftovers may fail, and so may reserving space for later.
         let harmless_operations = [Operation::Read, Operation::Remove, Operation::Allocate];
         assert!(
@@ -172,10 +177,10 @@ fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
 #[test]
 fn an_interrupted_call_is_retried_transparently() {
     let mut coverage = Coverage::default();
-    for nth in 1.. {
+    for nth_call in 1.. {
         let disk = FaultyDisk::default();
         let failure_plan = FailurePlan {
-            first_call: nth,
+            first_call: nth_call,
             is_persistent: false,
             kind: io::ErrorKind::Interrupted,
         };
@@ -187,10 +192,10 @@ fn an_interrupted_call_is_retried_transparently() {
         assert_eq!(
             (observed.failure, observed.disk_full_reports),
             (None, vec![]),
-            "call {nth}"
+            "call {nth_call}"
         );
         drop(opened);
-        assert_eq!(reports.current().failure, None, "call {nth}");
+        assert_eq!(reports.current().failure, None, "call {nth_call}");
         drop(open_with(&disk, &Reports::default(), small_segments()).unwrap());
         let Some(failed_operation) = disk.state().faults.failed_operation else {
             break;
@@ -199,7 +204,7 @@ fn an_interrupted_call_is_retried_transparently() {
         assert_survives_crashes(
             &disk,
             Lsn(RECORD_COUNT),
-            &format!("call {nth}, {failed_operation:?}"),
+            &format!("call {nth_call}, {failed_operation:?}"),
         );
     }
     coverage.assert_covers(&WRITE_PATH_OPERATIONS);
@@ -211,11 +216,11 @@ fn an_interrupted_call_is_retried_transparently() {
 /// full disk is an error, because it is unknown which bytes it wrote.
 #[test]
 fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
-    let (mut coverage, mut image_count, mut full_at_start) = (Coverage::default(), 0, false);
-    for nth in 1.. {
+    let (mut coverage, mut image_count, mut was_full_at_start) = (Coverage::default(), 0, false);
+    for nth_call in 1.. {
         let disk = formatted_disk();
         let failure_plan = FailurePlan {
-            first_call: nth,
+            first_call: nth_call,
             is_persistent: true,
             kind: io::ErrorKind::StorageFull,
         };
@@ -224,8 +229,8 @@ fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
         let opened = open_with(&disk, &reports, small_segments());
         let open_failed = opened.as_ref().is_err_and(|error| {
             let is_expected_error = matches!(error, OpenError::Full { .. } | OpenError::Io { .. });
-            assert!(is_expected_error, "full from call {nth}: {error}");
-            full_at_start |= matches!(error, OpenError::Full { .. });
+            assert!(is_expected_error, "full from call {nth_call}: {error}");
+            was_full_at_start |= matches!(error, OpenError::Full { .. });
             true
         });
         let mut is_fault_cleared = false;
@@ -233,7 +238,7 @@ fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
             write_records(&mut opened, &reports, |lsn, observed| {
                 if observed.durable() < Lsn(lsn) && observed.failure.is_none() && !is_fault_cleared
                 {
-                    let case = format!("full from call {nth}");
+                    let case = format!("full from call {nth_call}");
                     image_count += assert_survives_crashes(&disk, observed.durable(), &case);
                     let failed_operation = disk.state().faults.failed_operation;
                     set_failure_plan(&disk, None);
@@ -247,7 +252,7 @@ fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
         };
         coverage.record(failed_operation);
         let observed = reports.current();
-        let case = format!("full from call {nth}, {failed_operation:?}");
+        let case = format!("full from call {nth_call}, {failed_operation:?}");
         let fatal_operations = [Operation::Sync, Operation::SyncDir, Operation::SetLen];
         if !open_failed && !fatal_operations.contains(&failed_operation) {
             assert_eq!(
@@ -270,7 +275,7 @@ fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
         "{:?} calls found no room, {image_count} crash images",
         coverage.0
     );
-    assert!(full_at_start, "a start without space reports it");
+    assert!(was_full_at_start, "a start without space reports it");
 }
 
 /// S7: a log that cannot be read is not an empty one. Nothing is changed, and the start after it has
@@ -279,10 +284,10 @@ fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
 fn s7_a_log_that_cannot_be_read_is_never_taken_for_an_empty_one() {
     let image = crashed_log();
     let mut coverage = Coverage::default();
-    for nth in 1.. {
+    for nth_call in 1.. {
         let disk = image.copy();
         let failure_plan = FailurePlan {
-            first_call: nth,
+            first_call: nth_call,
             is_persistent: false,
             kind: io::ErrorKind::Other,
         };
@@ -297,16 +302,18 @@ fn s7_a_log_that_cannot_be_read_is_never_taken_for_an_empty_one() {
         ) {
             coverage.record(failed_operation);
             match recovery_result {
-                Ok(recovered) => assert_eq!(recovered, 3, "call {nth}, {failed_operation:?}"),
+                Ok(record_count) => {
+                    assert_eq!(record_count, 3, "call {nth_call}, {failed_operation:?}")
+                }
                 Err(OpenError::Io { file, .. }) => assert!(file.starts_with(dir())),
-                Err(other) => panic!("call {nth}, {failed_operation:?}: {other}"),
+                Err(other) => panic!("call {nth_call}, {failed_operation:?}: {other}"),
             }
         }
         set_failure_plan(&disk, None);
         assert_eq!(
             recovered_count(&disk).unwrap(),
             3,
-            "call {nth}, {failed_operation:?}"
+            "call {nth_call}, {failed_operation:?}"
         );
     }
     coverage.assert_covers(&[Operation::Read, Operation::List, Operation::Open]);
@@ -330,15 +337,15 @@ fn s11_a_stalled_disk_acknowledges_nothing_and_catches_up_in_one_sync() {
     for lsn in 2..=1000 {
         opened.wal.append(record(lsn, &payload(lsn)));
     }
-    let bytes: usize = (1..=1000).map(|lsn| payload(lsn).len()).sum();
-    assert_eq!(opened.wal.backlog(), bytes);
+    let total_bytes: usize = (1..=1000).map(|lsn| payload(lsn).len()).sum();
+    assert_eq!(opened.wal.backlog(), total_bytes);
     assert_eq!(reports.current().durable(), Lsn(0));
     disk.set_stalled(false);
     reports.wait_durable(1000);
     assert_eq!(opened.wal.backlog(), 0);
-    let syncs = disk.state().faults.sync_count - syncs_before;
+    let sync_count = disk.state().faults.sync_count - syncs_before;
     assert!(
-        syncs <= 3,
-        "{syncs} syncs for the records that arrived during one"
+        sync_count <= 3,
+        "{sync_count} syncs for the records that arrived during one"
     );
 }

@@ -35,9 +35,9 @@ fn no_crash_loses_an_acknowledged_record() {
     append_range(&mut opened, &reports, 1..=3);
     drop(opened);
     drop(open(&disk));
-    let cases = check_every_crash(&disk.history(), 2);
-    println!("{cases} crash images of two starts and three records");
-    assert!(cases > 100);
+    let image_count = check_every_crash(&disk.history(), 2);
+    println!("{image_count} crash images of two starts and three records");
+    assert!(image_count > 100);
 }
 
 /// The same, over several changes of segment and a release that deletes all but the last.
@@ -64,9 +64,9 @@ fn st_09_no_crash_during_a_change_of_segment_loses_an_acknowledged_record() {
         !disk.paths().contains(&segment_path(1)),
         "nothing was deleted"
     );
-    let cases = check_every_crash_with_release(&disk.history(), 1, RELEASE_LSN);
-    println!("{cases} crash images of changes of segment and deletions");
-    assert!(cases > 250);
+    let image_count = check_every_crash_with_release(&disk.history(), 1, RELEASE_LSN);
+    println!("{image_count} crash images of changes of segment and deletions");
+    assert!(image_count > 250);
 }
 
 /// The same while the log is being marked as unreadable for release 0.1.0: version 2 at byte 12 of
@@ -81,14 +81,14 @@ fn no_crash_lets_the_first_release_open_an_incompatible_log() {
     append_range(&mut opened, &reports, 2..=2);
     drop(opened);
     let history = disk.history();
-    let identity = dir().join("identity");
+    let identity_path = dir().join("identity");
     for state in history.iter().filter(|state| state.acknowledged_lsn == 2) {
         for survivor_mask in 0..1u64 << state.pending_changes() {
-            assert_eq!(state.crash(survivor_mask).bytes(&identity)[12], 2);
+            assert_eq!(state.crash(survivor_mask).bytes(&identity_path)[12], 2);
         }
     }
-    let cases = check_every_crash(&history, 1);
-    println!("{cases} crash images of a log that the first release must not open");
+    let image_count = check_every_crash(&history, 1);
+    println!("{image_count} crash images of a log that the first release must not open");
 }
 
 const RELEASE_LSN: u64 = 6;
@@ -100,14 +100,14 @@ pub(crate) fn check_every_crash(history: &[State], start_count: u32) -> u64 {
 
 /// Like [`check_every_crash`], but the records before `release_lsn` may be missing.
 fn check_every_crash_with_release(history: &[State], start_count: u32, release_lsn: u64) -> u64 {
-    let mut cases = 0;
+    let mut image_count = 0;
     for (step, state) in history.iter().enumerate() {
-        let pending = state.pending_changes();
+        let pending_count = state.pending_changes();
         assert!(
-            pending <= 12,
-            "{pending} pending changes are too many to try"
+            pending_count <= 12,
+            "{pending_count} pending changes are too many to try"
         );
-        for survivor_mask in 0..1u64 << pending {
+        for survivor_mask in 0..1u64 << pending_count {
             let image = state.crash(survivor_mask);
             let case = format!("step {step}, kept {survivor_mask:b}");
             let opened = try_open(&image, &Reports::default())
@@ -126,17 +126,19 @@ fn check_every_crash_with_release(history: &[State], start_count: u32, release_l
                 reopened.boot.0 >= 2 && reopened.boot.0 <= start_count + 2,
                 "{case}"
             );
-            cases += 1;
+            image_count += 1;
         }
     }
-    cases
+    image_count
 }
 
-/// Checks that the records are those up to `last`, without gaps, and that only released ones are missing.
-fn assert_records(recovered: &[(u64, Vec<u8>)], release_lsn: u64, last: u64, case: &str) {
-    let first = recovered.first().map_or(last + 1, |(lsn, _)| *lsn);
-    assert!(first <= release_lsn, "{case}: starts with {first}");
-    let expected: Vec<_> = (first..=last).map(|lsn| (lsn, payload(lsn))).collect();
+/// Checks that the records are those up to `last_lsn`, without gaps, and that only released ones are missing.
+fn assert_records(recovered: &[(u64, Vec<u8>)], release_lsn: u64, last_lsn: u64, case: &str) {
+    let first_lsn = recovered.first().map_or(last_lsn + 1, |(lsn, _)| *lsn);
+    assert!(first_lsn <= release_lsn, "{case}: starts with {first_lsn}");
+    let expected: Vec<_> = (first_lsn..=last_lsn)
+        .map(|lsn| (lsn, payload(lsn)))
+        .collect();
     assert!(
         recovered == expected,
         "{case}: other records than were written"
@@ -149,10 +151,10 @@ fn assert_records(recovered: &[(u64, Vec<u8>)], release_lsn: u64, last: u64, cas
 fn st_01_a_file_cut_at_any_byte_is_torn_and_never_more() {
     let image = crashed_log();
     let file = segment_path(1);
-    let starts = group_offsets(&image, 1);
-    assert_eq!(starts.len(), 3);
+    let group_starts = group_offsets(&image, 1);
+    assert_eq!(group_starts.len(), 3);
     let bytes = image.bytes(&file);
-    let mut cases = 0;
+    let mut case_count = 0;
     for length in 0..bytes.len() {
         for pads_with_zeros in [false, true] {
             let disk = image.copy();
@@ -162,7 +164,7 @@ fn st_01_a_file_cut_at_any_byte_is_torn_and_never_more() {
                     bytes.resize(4096, 0);
                 }
             });
-            cases += 1;
+            case_count += 1;
             let complete_count = group_ends(&image)
                 .iter()
                 .filter(|end| **end <= length)
@@ -174,8 +176,8 @@ fn st_01_a_file_cut_at_any_byte_is_torn_and_never_more() {
             }
             let opened = try_open(&disk, &Reports::default()).unwrap();
             assert_eq!(opened.records.len(), complete_count, "cut at {length}");
-            let has_partial_group =
-                length.min(used_bytes(&image)) > starts.get(complete_count).map_or(length, |s| *s);
+            let has_partial_group = length.min(used_bytes(&image))
+                > group_starts.get(complete_count).map_or(length, |s| *s);
             assert_eq!(
                 opened.report.torn.is_some(),
                 has_partial_group,
@@ -183,7 +185,7 @@ fn st_01_a_file_cut_at_any_byte_is_torn_and_never_more() {
             );
         }
     }
-    println!("{cases} cuts of a log that crashed");
+    println!("{case_count} cuts of a log that crashed");
 }
 
 /// After a clean stop, every missing byte is detected, wherever the file is cut.
@@ -205,7 +207,7 @@ fn a_stopped_log_that_is_cut_does_not_open() {
 /// Every single flipped bit and every inverted byte of every file (S3, S4, S7).
 #[test]
 fn a_flipped_bit_is_detected_or_harmless() {
-    let mut cases = 0;
+    let mut case_count = 0;
     for (image, sealed_count) in [(stopped_log(), 3), (crashed_log(), 2)] {
         for file in [segment_path(1), dir().join("identity")] {
             let used_len = if file == segment_path(1) {
@@ -215,12 +217,12 @@ fn a_flipped_bit_is_detected_or_harmless() {
             };
             for offset in 0..used_len + 64 {
                 for flip_mask in [0x01, 0x80, 0xff] {
-                    cases += check_bit_flip(&image, sealed_count, &file, offset, flip_mask);
+                    case_count += check_bit_flip(&image, sealed_count, &file, offset, flip_mask);
                 }
             }
         }
     }
-    println!("{cases} flips");
+    println!("{case_count} flips");
 }
 
 fn check_bit_flip(
@@ -237,9 +239,9 @@ fn check_bit_flip(
     disk.damage(file, |bytes| bytes[offset] ^= flip_mask);
     match recovered_count(&disk) {
         Ok(3) => {}
-        Ok(recovered) => assert!(
-            recovered >= sealed_count,
-            "byte {offset} ^ {flip_mask:#x}: {recovered} records"
+        Ok(record_count) => assert!(
+            record_count >= sealed_count,
+            "byte {offset} ^ {flip_mask:#x}: {record_count} records"
         ),
         Err(error) => {
             let damage = expect_damage(Err(error));
@@ -249,10 +251,13 @@ fn check_bit_flip(
                 "{damage} but byte {offset} was flipped"
             );
             if let Some((_, lsn)) = damage.lost {
-                let starts = group_offsets(image, 1);
-                let group = starts.iter().rposition(|start| *start <= offset).unwrap();
-                assert_eq!(lsn.0, group as u64 + 1, "{damage}");
-                assert_eq!(damage.offset, starts[group] as u64);
+                let group_starts = group_offsets(image, 1);
+                let group_index = group_starts
+                    .iter()
+                    .rposition(|start| *start <= offset)
+                    .unwrap();
+                assert_eq!(lsn.0, group_index as u64 + 1, "{damage}");
+                assert_eq!(damage.offset, group_starts[group_index] as u64);
             }
         }
     }
@@ -265,19 +270,19 @@ fn check_bit_flip(
 fn st_02_records_after_a_torn_tail_survive_the_next_crash() {
     let image = crashed_log();
     let file = segment_path(1);
-    let start = group_offsets(&image, 1)[2];
-    for length in (start..used_bytes(&image)).step_by(7) {
+    let last_group_offset = group_offsets(&image, 1)[2];
+    for length in (last_group_offset..used_bytes(&image)).step_by(7) {
         let disk = image.copy();
         disk.damage(&file, |bytes| bytes.truncate(length));
         let (mut opened, reports) = open(&disk);
         assert_eq!(opened.records.len(), 2);
-        assert_eq!(opened.report.torn.is_some(), length > start);
+        assert_eq!(opened.report.torn.is_some(), length > last_group_offset);
         for lsn in 3..=4 {
             append_and_wait(&mut opened.wal, &reports, lsn, &payload(lsn));
         }
-        let crashed = disk.state().crash(0);
+        let crashed_disk = disk.state().crash(0);
         drop(opened);
-        assert_eq!(recovered_count(&crashed).unwrap(), 4);
+        assert_eq!(recovered_count(&crashed_disk).unwrap(), 4);
     }
 }
 
@@ -286,12 +291,12 @@ const SEGMENT_HEADER_BYTES: usize = 88;
 /// The end of each group's bytes, without padding.
 fn group_ends(image: &FaultyDisk) -> Vec<usize> {
     let bytes = image.bytes(&segment_path(1));
-    let length =
+    let group_length =
         |start: &usize| u32::from_le_bytes(bytes[start + 16..start + 20].try_into().unwrap());
-    let starts = group_offsets(image, 1);
-    starts
+    let group_starts = group_offsets(image, 1);
+    group_starts
         .iter()
-        .map(|start| start + length(start) as usize)
+        .map(|start| start + group_length(start) as usize)
         .collect()
 }
 

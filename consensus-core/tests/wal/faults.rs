@@ -30,17 +30,17 @@ pub(crate) fn set_faults(disk: &FaultyDisk, change: impl FnOnce(&mut Faults)) {
 /// acknowledged in the end, in order, and both changes are reported to the operator.
 #[test]
 fn st_14_a_record_that_found_no_room_is_written_when_there_is() {
-    for nth in 1..=6 {
+    for nth_write in 1..=6 {
         let disk = formatted_disk();
         let (mut opened, reports) = open(&disk);
-        set_faults(&disk, |faults| faults.full_at_write = Some(nth));
+        set_faults(&disk, |faults| faults.full_at_write = Some(nth_write));
         for lsn in 1..=8 {
             opened.wal.append(record(lsn, &payload(lsn)));
         }
         reports.wait_durable(8);
         // There are as many writes as groups, so the fault may not have occurred.
-        let observed = reports.wait_until("through with the full disk", |t| {
-            t.disk_full_reports.len() != 1
+        let observed = reports.wait_until("through with the full disk", |observed| {
+            observed.disk_full_reports.len() != 1
         });
         assert!(
             observed.disk_full_reports.is_empty() || observed.disk_full_reports == [true, false],
@@ -48,9 +48,13 @@ fn st_14_a_record_that_found_no_room_is_written_when_there_is() {
         );
         assert_eq!(observed.failure, None);
         let crash_image = disk.state().crash(0);
-        assert_eq!(recovered_count(&crash_image).unwrap(), 8, "write {nth}");
+        assert_eq!(
+            recovered_count(&crash_image).unwrap(),
+            8,
+            "write {nth_write}"
+        );
         drop(opened);
-        assert_eq!(recovered_count(&disk).unwrap(), 8, "write {nth}");
+        assert_eq!(recovered_count(&disk).unwrap(), 8, "write {nth_write}");
     }
 }
 
@@ -107,15 +111,15 @@ fn a_full_disk_acknowledges_no_record_before_the_no_downgrade_mark() {
     let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
     append_and_wait(&mut opened.wal, &reports, 1, &payload(1));
-    let version = || disk.bytes(&dir().join("identity"))[12];
+    let identity_version = || disk.bytes(&dir().join("identity"))[12];
     set_faults(&disk, |faults| faults.full_from_write = Some(1));
     opened.wal.forbid_downgrade();
     opened.wal.append(record(2, &payload(2)));
     let observed = reports.wait_until("full", |observed| !observed.disk_full_reports.is_empty());
-    assert_eq!((observed.durable(), version()), (Lsn(1), 1));
+    assert_eq!((observed.durable(), identity_version()), (Lsn(1), 1));
     set_faults(&disk, |_| {});
     reports.wait_durable(2);
-    assert_eq!(version(), 2);
+    assert_eq!(identity_version(), 2);
     drop(opened);
     assert_eq!(recovered_count(&disk).unwrap(), 2);
 }
@@ -172,7 +176,7 @@ fn records_that_wait_for_space_are_not_reported_as_damage() {
     set_faults(&disk, |faults| faults.full_from_write = Some(1));
     opened.wal.append(record(2, &payload(2)));
     reports.wait_until("full", |observed| !observed.disk_full_reports.is_empty());
-    let read = |last| read_unwritten_group(&disk, dir(), GROUP, Lsn(last));
+    let read = |last_lsn| read_unwritten_group(&disk, dir(), GROUP, Lsn(last_lsn));
     let error = read(2).expect_err("the second is not there");
     assert!(matches!(error, OpenError::Full { .. }), "{error}");
     assert_eq!(read(1).unwrap().len(), 1);
@@ -204,33 +208,33 @@ fn a_log_closed_on_a_full_disk_has_no_gap() {
     let (mut opened, reports) = open(&disk);
     append_and_wait(&mut opened.wal, &reports, 1, &payload(1));
     set_faults(&disk, |faults| faults.files_cannot_grow = true);
-    let mut last = 1;
+    let mut last_lsn = 1;
     while reports.current().disk_full_reports.is_empty() {
-        last += 1;
-        append_and_wait(&mut opened.wal, &reports, last, &payload(last));
+        last_lsn += 1;
+        append_and_wait(&mut opened.wal, &reports, last_lsn, &payload(last_lsn));
     }
     // The log now uses the reserve segment, which has space for a short record but not for a long
     // one.
-    let writes = disk.state().faults.write_count;
+    let writes_before = disk.state().faults.write_count;
     let large_record = vec![7; test_options().segment_bytes as usize];
-    opened.wal.append(record(last + 1, &large_record));
-    let has_tried = || disk.state().faults.write_count >= writes + 3;
+    opened.wal.append(record(last_lsn + 1, &large_record));
+    let has_tried = || disk.state().faults.write_count >= writes_before + 3;
     eventually("tried", has_tried);
-    opened.wal.append(record(last + 2, &payload(0)));
+    opened.wal.append(record(last_lsn + 2, &payload(0)));
     drop(opened);
-    assert_eq!(reports.current().durable(), Lsn(last));
+    assert_eq!(reports.current().durable(), Lsn(last_lsn));
     set_faults(&disk, |_| {});
-    assert_eq!(recovered_count(&disk).unwrap(), last);
+    assert_eq!(recovered_count(&disk).unwrap(), last_lsn);
 }
 
 /// ST-15, S8: the nth sync fails, and later ones succeed without effect. Nothing more is acknowledged in this
 /// process, and the next start has everything acknowledged before.
 #[test]
 fn st_15_nothing_is_acknowledged_after_a_failed_sync() {
-    for nth in 1..=5 {
+    for nth_sync in 1..=5 {
         let disk = formatted_disk();
         let (mut opened, reports) = open(&disk);
-        set_faults(&disk, |faults| faults.fail_at_sync = Some(nth));
+        set_faults(&disk, |faults| faults.fail_at_sync = Some(nth_sync));
         for lsn in 1..=6 {
             opened.wal.append(record(lsn, &payload(lsn)));
             let observed = reports.wait_until("told", |observed| {
@@ -245,20 +249,20 @@ fn st_15_nothing_is_acknowledged_after_a_failed_sync() {
             operation, file, ..
         }) = &observed.failure
         else {
-            panic!("sync {nth} was believed");
+            panic!("sync {nth_sync} was believed");
         };
         assert_eq!(*operation, "fdatasync");
         assert!(file.ends_with("0001.wal"), "{file}");
-        assert_eq!(observed.durable(), Lsn(nth as u64 - 1));
+        assert_eq!(observed.durable(), Lsn(nth_sync as u64 - 1));
         // Later records are not written at all.
-        let (next_lsn, writes) = (observed.durable().0 + 2, disk.state().pending_changes());
+        let (next_lsn, pending_before) = (observed.durable().0 + 2, disk.state().pending_changes());
         opened.wal.append(record(next_lsn, &payload(next_lsn)));
         drop(opened);
-        assert_eq!(disk.state().pending_changes(), writes);
+        assert_eq!(disk.state().pending_changes(), pending_before);
         assert_eq!(reports.current().durable(), observed.durable());
         assert_eq!(
             recovered_count(&disk.state().crash(0)).unwrap(),
-            nth as u64 - 1
+            nth_sync as u64 - 1
         );
     }
 }
@@ -318,11 +322,11 @@ fn three_nodes_have_room_on_a_small_volume() {
 fn a_directory_that_cannot_be_synced_is_rejected_with_a_remedy_and_left_unchanged() {
     let remedy = "choose a data directory on a local disk";
     let mut rejection_count = 0;
-    for nth in 1..=12 {
+    for nth_call in 1..=12 {
         let disk = FaultyDisk::default();
         set_faults(&disk, |faults| {
             faults.failure_plan = Some(FailurePlan {
-                first_call: nth,
+                first_call: nth_call,
                 is_persistent: false,
                 kind: io::ErrorKind::InvalidInput,
             });
@@ -333,7 +337,7 @@ fn a_directory_that_cannot_be_synced_is_rejected_with_a_remedy_and_left_unchange
         }
         rejection_count += 1;
         let Err(FormatError::Io { source, .. }) = format_result else {
-            panic!("call {nth}: {format_result:?}");
+            panic!("call {nth_call}: {format_result:?}");
         };
         assert!(source.to_string().contains(remedy), "{source}");
         format_on(&disk, dir(), IDENTITY, DiskId(2)).unwrap();
@@ -351,12 +355,12 @@ fn st_17_a_failed_group_acknowledges_none_of_its_waiters() {
     let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
     set_faults(&disk, |faults| faults.fail_at_sync = Some(1));
-    let mut first = record(1, b"one");
-    first.forced = false;
-    let mut other = batch(GroupId(9), 1, &[b"other"]);
-    other.forced = false;
-    opened.wal.append(first);
-    opened.wal.append(other);
+    let mut first_batch = record(1, b"one");
+    first_batch.forced = false;
+    let mut other_group_batch = batch(GroupId(9), 1, &[b"other"]);
+    other_group_batch.forced = false;
+    opened.wal.append(first_batch);
+    opened.wal.append(other_group_batch);
     opened.wal.append(record(2, b"two"));
     let observed = reports.wait_until("failed", |observed| observed.failure.is_some());
     drop(opened);
@@ -380,9 +384,9 @@ fn short_writes_are_continued() {
 fn a_start_that_fails_can_be_repeated() {
     let image = crashed_log();
     let mut rejection_count = 0;
-    for nth in 1..=4 {
+    for nth_sync in 1..=4 {
         let disk = image.copy();
-        set_faults(&disk, |faults| faults.fail_at_sync = Some(nth));
+        set_faults(&disk, |faults| faults.fail_at_sync = Some(nth_sync));
         if let Err(error) = try_open(&disk, &Reports::default()) {
             assert!(matches!(error, OpenError::Io { .. }), "{error}");
             rejection_count += 1;
@@ -432,17 +436,20 @@ fn a_long_log_requests_a_reclaim_and_shrinks() {
     let mut opened = open_with(&disk, &reports, options).unwrap();
     assert_eq!(opened.wal.reclaim(GROUP), None);
     let mut lsn = 0;
-    let before = loop {
+    let reclaim_before = loop {
         lsn += 1;
         append_and_wait(&mut opened.wal, &reports, lsn, &payload(0));
-        if let Some(before) = opened.wal.reclaim(GROUP) {
-            break before;
+        if let Some(reclaim_before) = opened.wal.reclaim(GROUP) {
+            break reclaim_before;
         }
         assert!(lsn < 100, "never asked");
     };
-    assert!(before > Lsn(1) && before <= Lsn(lsn + 1), "{before}");
+    assert!(
+        reclaim_before > Lsn(1) && reclaim_before <= Lsn(lsn + 1),
+        "{reclaim_before}"
+    );
     assert_eq!(opened.wal.reclaim(GroupId(5)), None);
-    opened.wal.release(GROUP, before);
+    opened.wal.release(GROUP, reclaim_before);
     lsn += 1;
     append_and_wait(&mut opened.wal, &reports, lsn, &payload(0));
     // The group after the release is written when the release has been processed.
@@ -452,7 +459,7 @@ fn a_long_log_requests_a_reclaim_and_shrinks() {
     assert!(!disk.paths().contains(&segment_path(1)));
     drop(opened);
     let (opened, _) = open(&disk);
-    assert_eq!(opened.records[0].lsn, before);
+    assert_eq!(opened.records[0].lsn, reclaim_before);
     assert_eq!(opened.durable(GROUP), Lsn(lsn));
 }
 
@@ -540,18 +547,19 @@ fn a_log_is_as_long_as_its_files() {
     for lsn in 1..=6 {
         let (mut opened, reports) = open(&disk);
         append_and_wait(&mut opened.wal, &reports, lsn, &payload(lsn));
-        let segments = (1..=lsn).map(|number| disk.bytes(&segment_path(number)).len() as u64);
-        let bytes: u64 = segments.sum();
-        assert_eq!(opened.wal.length(), Some(bytes));
+        let segment_lengths =
+            (1..=lsn).map(|number| disk.bytes(&segment_path(number)).len() as u64);
+        let total_bytes: u64 = segment_lengths.sum();
+        assert_eq!(opened.wal.length(), Some(total_bytes));
     }
 }
 
 #[test]
 fn a_truncated_reserve_is_reallocated() {
     let disk = crashed_log();
-    let reserve = dir().join("reserve");
-    let original = disk.bytes(&reserve);
-    disk.damage(&reserve, |bytes| bytes.truncate(512));
+    let reserve_path = dir().join("reserve");
+    let original_bytes = disk.bytes(&reserve_path);
+    disk.damage(&reserve_path, |bytes| bytes.truncate(512));
     assert_eq!(recovered_count(&disk).unwrap(), 3);
-    assert!(disk.bytes(&reserve) == original);
+    assert!(disk.bytes(&reserve_path) == original_bytes);
 }

@@ -31,9 +31,9 @@ impl Change {
 
 #[derive(Clone, Debug, Default)]
 struct Content {
-    live: Vec<u8>,
-    synced: Vec<u8>,
-    pending: Vec<Change>,
+    live_bytes: Vec<u8>,
+    synced_bytes: Vec<u8>,
+    unsynced_changes: Vec<Change>,
 }
 
 #[derive(Clone, Debug)]
@@ -185,14 +185,14 @@ impl FaultyDisk {
 
     pub(crate) fn bytes(&self, file: &Path) -> Vec<u8> {
         let state = self.state();
-        state.contents[state.live_files[file]].live.clone()
+        state.contents[state.live_files[file]].live_bytes.clone()
     }
 
     /// Adds or replaces a file, durably.
     pub(crate) fn put(&self, file: &Path, bytes: Vec<u8>) {
         let mut state = self.state();
         state.contents.push(Content {
-            live: bytes,
+            live_bytes: bytes,
             ..Content::default()
         });
         let id = state.contents.len() - 1;
@@ -217,8 +217,8 @@ impl FaultyDisk {
 impl State {
     fn sync_all(&mut self) {
         for content in &mut self.contents {
-            content.synced = content.live.clone();
-            content.pending.clear();
+            content.synced_bytes = content.live_bytes.clone();
+            content.unsynced_changes.clear();
         }
         self.durable_files = self.live_files.clone();
         self.directory_changes.clear();
@@ -226,7 +226,7 @@ impl State {
 
     /// How many changes a crash may lose, independently of each other.
     pub(crate) fn pending_changes(&self) -> usize {
-        let changes: usize = self.contents.iter().map(|c| c.pending.len()).sum();
+        let changes: usize = self.contents.iter().map(|c| c.unsynced_changes.len()).sum();
         self.directory_changes.len() + changes
     }
 
@@ -243,8 +243,9 @@ impl State {
     /// The disk after a crash that keeps the changes whose bit is set in `survivor_mask`.
     pub(crate) fn crash(&self, survivor_mask: u64) -> FaultyDisk {
         // If there are more changes than bits, the others are all kept or all lost.
-        let bit = |bit| survivor_mask.checked_shr(bit).map(|bits| bits & 1 == 1);
-        let mut bits = (0..).map(|bit_index| bit(bit_index).unwrap_or(survivor_mask == u64::MAX));
+        let survives_at = |bit| survivor_mask.checked_shr(bit).map(|bits| bits & 1 == 1);
+        let mut bits =
+            (0..).map(|bit_index| survives_at(bit_index).unwrap_or(survivor_mask == u64::MAX));
         let mut next_survives = move || bits.next().unwrap_or(false);
         let mut image = State {
             live_files: self.durable_files.clone(),
@@ -265,12 +266,12 @@ impl State {
             }
         }
         for content in &self.contents {
-            let mut surviving_bytes = content.synced.clone();
-            for change in content.pending.iter().filter(|_| next_survives()) {
+            let mut surviving_bytes = content.synced_bytes.clone();
+            for change in content.unsynced_changes.iter().filter(|_| next_survives()) {
                 change.apply(&mut surviving_bytes);
             }
             image.contents.push(Content {
-                live: surviving_bytes,
+                live_bytes: surviving_bytes,
                 ..Content::default()
             });
         }
@@ -304,17 +305,19 @@ impl State {
     }
 
     /// Checks that there is space for a file of `end` bytes.
-    fn check_space(&mut self, file: usize, end: usize) -> io::Result<()> {
+    fn check_space(&mut self, content_id: usize, end: usize) -> io::Result<()> {
         self.faults.write_count += 1;
         let write_number = self.faults.write_count;
-        let length = self.contents[file].live.len();
-        let other_files = self.live_files.values().filter(|id| **id != file);
-        let other_bytes: usize = other_files.map(|id| self.contents[*id].live.len()).sum();
+        let length = self.contents[content_id].live_bytes.len();
+        let other_files = self.live_files.values().filter(|id| **id != content_id);
+        let other_bytes: usize = other_files
+            .map(|id| self.contents[*id].live_bytes.len())
+            .sum();
         let required_bytes = (other_bytes + end.max(length)) as u64;
         let is_full = self
             .faults
             .full_from_write
-            .is_some_and(|from| from <= write_number)
+            .is_some_and(|first_full_write| first_full_write <= write_number)
             || self
                 .faults
                 .capacity
@@ -367,7 +370,7 @@ impl FileSystem for FaultyDisk {
             return Err(io::Error::other("a bad sector"));
         }
         let id = state.live_files.get(file).ok_or_else(no_such_file)?;
-        let bytes = &state.contents[*id].live;
+        let bytes = &state.contents[*id].live_bytes;
         if bytes.len() as u64 > limit {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
@@ -377,13 +380,14 @@ impl FileSystem for FaultyDisk {
     fn create(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
         let mut state = self.state();
         state.begin_operation(Operation::Create)?;
-        if let (Some(capacity), needed @ 1..) = (state.faults.capacity, state.faults.creation_bytes)
+        if let (Some(capacity), needed_bytes @ 1..) =
+            (state.faults.capacity, state.faults.creation_bytes)
         {
             let lengths = state
                 .live_files
                 .values()
-                .map(|id| state.contents[*id].live.len());
-            if lengths.sum::<usize>() as u64 + needed > capacity {
+                .map(|id| state.contents[*id].live_bytes.len());
+            if lengths.sum::<usize>() as u64 + needed_bytes > capacity {
                 return Err(io::ErrorKind::StorageFull.into());
             }
         }
@@ -477,22 +481,22 @@ struct FaultyFile(FaultyDisk, usize, Option<usize>);
 impl LogFile for FaultyFile {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
         let state = self.0.state();
-        let live = &state.contents[self.1].live;
-        let remaining = live.get(offset as usize..).unwrap_or_default();
+        let live_bytes = &state.contents[self.1].live_bytes;
+        let remaining = live_bytes.get(offset as usize..).unwrap_or_default();
         let count = remaining.len().min(bytes.len());
         bytes[..count].copy_from_slice(&remaining[..count]);
         Ok(count)
     }
 
     fn length(&self) -> io::Result<u64> {
-        Ok(self.0.state().contents[self.1].live.len() as u64)
+        Ok(self.0.state().contents[self.1].live_bytes.len() as u64)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
         let mut state = self.0.state();
         if let Some(alignment) = self.2 {
-            let numbers = [offset as usize, bytes.len(), bytes.as_ptr().addr()];
-            if numbers.iter().any(|number| number % alignment != 0) {
+            let aligned_values = [offset as usize, bytes.len(), bytes.as_ptr().addr()];
+            if aligned_values.iter().any(|value| value % alignment != 0) {
                 return Err(io::ErrorKind::InvalidInput.into());
             }
             state.direct_writes += 1;
@@ -513,10 +517,12 @@ impl LogFile for FaultyFile {
             let part = &bytes[start - offset as usize..part_end - offset as usize];
             let is_unchanged = |content: &[u8]| content.get(start..part_end) == Some(part);
             // A write that changes nothing cannot be lost.
-            if !is_unchanged(&content.live) || !is_unchanged(&content.synced) {
-                content.pending.push(Change::Write(start, part.to_vec()));
+            if !is_unchanged(&content.live_bytes) || !is_unchanged(&content.synced_bytes) {
+                content
+                    .unsynced_changes
+                    .push(Change::Write(start, part.to_vec()));
             }
-            overwrite(&mut content.live, start, part);
+            overwrite(&mut content.live_bytes, start, part);
             start = part_end;
         }
         Ok(count)
@@ -532,13 +538,13 @@ impl LogFile for FaultyFile {
         }
         let content = &mut state.contents[self.1];
         // After a failed sync the pages are marked clean, and no later sync writes them either.
-        let pending = core::mem::take(&mut content.pending);
+        let unsynced_changes = core::mem::take(&mut content.unsynced_changes);
         result?;
         if should_fail {
             return Err(io::Error::other("injected"));
         }
-        for change in pending {
-            change.apply(&mut content.synced);
+        for change in unsynced_changes {
+            change.apply(&mut content.synced_bytes);
         }
         Ok(())
     }
@@ -546,14 +552,16 @@ impl LogFile for FaultyFile {
     fn allocate(&self, length: u64) -> io::Result<()> {
         let mut state = self.0.state();
         // This disk has no sparse files.
-        if length as usize <= state.contents[self.1].live.len() {
+        if length as usize <= state.contents[self.1].live_bytes.len() {
             return Ok(());
         }
         state.begin_operation(Operation::Allocate)?;
         state.check_space(self.1, length as usize)?;
         let content = &mut state.contents[self.1];
-        content.live.resize(length as usize, 0);
-        content.pending.push(Change::Length(length as usize));
+        content.live_bytes.resize(length as usize, 0);
+        content
+            .unsynced_changes
+            .push(Change::Length(length as usize));
         Ok(())
     }
 
@@ -561,8 +569,10 @@ impl LogFile for FaultyFile {
         let mut state = self.0.state();
         state.begin_operation(Operation::SetLen)?;
         let content = &mut state.contents[self.1];
-        content.live.resize(length as usize, 0);
-        content.pending.push(Change::Length(length as usize));
+        content.live_bytes.resize(length as usize, 0);
+        content
+            .unsynced_changes
+            .push(Change::Length(length as usize));
         Ok(())
     }
 }

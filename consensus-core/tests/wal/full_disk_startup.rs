@@ -17,8 +17,8 @@ use consensus_core::{
 
 /// Bytes of all files together.
 fn total_bytes(disk: &FaultyDisk) -> u64 {
-    let names = disk.paths();
-    names.iter().map(|name| disk.bytes(name).len() as u64).sum()
+    let paths = disk.paths();
+    paths.iter().map(|path| disk.bytes(path).len() as u64).sum()
 }
 
 /// The first start uses the reserve. Later starts have only the space that the previous segment
@@ -26,20 +26,20 @@ fn total_bytes(disk: &FaultyDisk) -> u64 {
 #[test]
 fn a_node_starts_again_and_again_on_a_full_disk() {
     const CAPACITY_BYTES: u64 = 16 << 20;
-    let (disk, filler) = (formatted_disk(), dir().join("../filler"));
+    let (disk, filler_path) = (formatted_disk(), dir().join("../filler"));
     let options = Options {
         segment_bytes: 256 << 10,
         ..test_options()
     };
-    for start in 1..=4 {
+    for start_number in 1..=4 {
         let reports = Reports::default();
         let mut opened = open_with(&disk, &reports, options).expect("it starts");
-        assert_eq!(opened.records.len(), start - 1);
-        append_and_wait(&mut opened.wal, &reports, start as u64, b"a record");
+        assert_eq!(opened.records.len(), start_number - 1);
+        append_and_wait(&mut opened.wal, &reports, start_number as u64, b"a record");
         drop(opened);
-        disk.delete(&filler);
+        disk.delete(&filler_path);
         disk.put(
-            &filler,
+            &filler_path,
             vec![1; (CAPACITY_BYTES - total_bytes(&disk)) as usize],
         );
         disk.state().faults.capacity = Some(CAPACITY_BYTES);
@@ -122,7 +122,7 @@ fn a_node_starts_on_a_full_disk_that_needs_space_to_create_a_file() {
 #[test]
 fn a_node_starts_after_its_log_has_filled_the_reserve() {
     const CAPACITY_BYTES: u64 = 32 << 20;
-    const RECORDS: usize = 100;
+    const RECORD_COUNT: usize = 100;
     let options = Options {
         segment_bytes: 512 << 10,
         ..test_options()
@@ -132,12 +132,12 @@ fn a_node_starts_after_its_log_has_filled_the_reserve() {
     let filler = vec![1; (CAPACITY_BYTES - total_bytes(&disk)) as usize];
     disk.put(&dir().join("../filler"), filler);
     disk.state().faults.capacity = Some(CAPACITY_BYTES);
-    for lsn in 1..=RECORDS {
+    for lsn in 1..=RECORD_COUNT {
         let mut append = Append::new(GROUP, Lsn(lsn as u64));
         append.push(|out| out.extend_from_slice(&[7; 16 << 10]));
         opened.wal.append(append);
     }
     drop(opened);
     let opened = open_with(&disk, &Reports::default(), options).expect("it starts");
-    assert!((33..RECORDS).contains(&opened.records.len()));
+    assert!((33..RECORD_COUNT).contains(&opened.records.len()));
 }

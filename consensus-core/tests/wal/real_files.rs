@@ -53,13 +53,13 @@ fn an_acknowledged_record_survives_a_restart() {
     )
     .unwrap();
     assert_eq!((opened.boot, opened.disk), (Boot(2), disk_id));
-    let (own_records, others) = opened.records.split_at(4);
+    let (own_records, other_group_records) = opened.records.split_at(4);
     let expected: [&[u8]; 4] = [b"one", b"two", b"", b"four"];
     assert_eq!(
         contents(own_records),
         (1..).zip(expected.map(<[u8]>::to_vec)).collect::<Vec<_>>()
     );
-    assert_eq!(contents(others), [(1, b"other".to_vec())]);
+    assert_eq!(contents(other_group_records), [(1, b"other".to_vec())]);
     assert_eq!(opened.durable(GROUP), Lsn(4));
     assert_eq!(opened.report.torn, None);
 }
@@ -76,9 +76,9 @@ fn an_unforced_record_becomes_durable_by_itself() {
         reports.clone(),
     )
     .unwrap();
-    let mut lazy = record(1, b"lazy");
-    lazy.forced = false;
-    opened.wal.append(lazy);
+    let mut lazy_batch = record(1, b"lazy");
+    lazy_batch.forced = false;
+    opened.wal.append(lazy_batch);
     reports.wait_durable(1);
     assert_eq!(opened.wal.backlog(), 0);
 }
@@ -171,7 +171,7 @@ fn an_open_log_cannot_be_opened_again() {
             Reports::default(),
         )
     };
-    let first = open().unwrap();
+    let first_open = open().unwrap();
     let error = open().map(drop).unwrap_err();
     assert!(matches!(error, OpenError::Locked { .. }));
     // There may be no other process.
@@ -180,10 +180,10 @@ fn an_open_log_cannot_be_opened_again() {
     // An operator has deleted the lock file as a leftover.
     std::fs::remove_file(directory.path().join("lock")).unwrap();
     assert!(matches!(open(), Err(OpenError::Locked { .. })));
-    drop(first);
-    let second = open().unwrap();
-    assert_eq!(second.boot, Boot(2));
-    drop(second);
+    drop(first_open);
+    let second_open = open().unwrap();
+    assert_eq!(second_open.boot, Boot(2));
+    drop(second_open);
     // Lock only the file, as earlier releases do.
     let _legacy_lock = RealFileSystem.lock(&directory.path().join("lock")).unwrap();
     assert!(matches!(open(), Err(OpenError::Locked { .. })));
@@ -205,18 +205,21 @@ fn a_sparse_reserve_is_reallocated() {
         drop(opened.unwrap());
     };
     start();
-    let reserve = directory.path().join("reserve");
-    let metadata = || std::fs::metadata(&reserve).unwrap();
+    let reserve_path = directory.path().join("reserve");
+    let metadata = || std::fs::metadata(&reserve_path).unwrap();
     let is_allocated = |metadata: &Metadata| metadata.blocks() * 512 >= metadata.len();
-    let before = metadata();
-    std::fs::remove_file(&reserve).unwrap();
-    let copy = File::create(&reserve).unwrap();
-    copy.set_len(before.len()).unwrap();
+    let metadata_before = metadata();
+    std::fs::remove_file(&reserve_path).unwrap();
+    let sparse_copy = File::create(&reserve_path).unwrap();
+    sparse_copy.set_len(metadata_before.len()).unwrap();
     start();
-    let after = metadata();
-    assert_eq!(after.len(), before.len());
+    let metadata_after = metadata();
+    assert_eq!(metadata_after.len(), metadata_before.len());
     // Some file systems do not preallocate.
-    assert_eq!(is_allocated(&after), is_allocated(&before));
+    assert_eq!(
+        is_allocated(&metadata_after),
+        is_allocated(&metadata_before)
+    );
 }
 
 /// Release 0.1.0 opens a log only if its identity file has version 1, at byte 12.
@@ -224,7 +227,7 @@ fn a_sparse_reserve_is_reallocated() {
 fn a_log_that_the_first_release_must_not_open_is_marked_before_the_next_record() {
     let directory = TempDir::new().unwrap();
     format(directory.path(), IDENTITY).unwrap();
-    let version = || std::fs::read(directory.path().join("identity")).unwrap()[12];
+    let identity_version = || std::fs::read(directory.path().join("identity")).unwrap()[12];
     let reports = Reports::default();
     let mut opened = Wal::open(
         directory.path(),
@@ -234,10 +237,10 @@ fn a_log_that_the_first_release_must_not_open_is_marked_before_the_next_record()
     )
     .unwrap();
     append_and_wait(&mut opened.wal, &reports, 1, b"one");
-    assert_eq!(version(), 1);
+    assert_eq!(identity_version(), 1);
     opened.wal.forbid_downgrade();
     append_and_wait(&mut opened.wal, &reports, 2, b"two");
-    assert_eq!(version(), 2);
+    assert_eq!(identity_version(), 2);
     drop(opened);
 
     let opened = Wal::open(
@@ -249,7 +252,7 @@ fn a_log_that_the_first_release_must_not_open_is_marked_before_the_next_record()
     .unwrap();
     assert_eq!(opened.durable(GROUP), Lsn(2));
     drop(opened);
-    assert_eq!(version(), 2, "a restart has forgotten it");
+    assert_eq!(identity_version(), 2, "a restart has forgotten it");
 }
 
 /// A database may prepare a transaction before the log has a record of it.
@@ -260,21 +263,21 @@ fn a_log_is_marked_against_the_first_release_even_without_a_new_record() {
     let reports = Reports::default();
     let mut opened = Wal::open(directory.path(), IDENTITY, Options::default(), reports).unwrap();
     opened.wal.forbid_downgrade();
-    let identity = directory.path().join("identity");
-    eventually("said", || std::fs::read(&identity).unwrap()[12] == 2);
+    let identity_path = directory.path().join("identity");
+    eventually("said", || std::fs::read(&identity_path).unwrap()[12] == 2);
 }
 
 #[test]
 fn another_node_does_not_open_the_log() {
     let directory = TempDir::new().unwrap();
     format(directory.path(), IDENTITY).unwrap();
-    let other = Identity {
+    let other_identity = Identity {
         node: NodeId(4),
         ..IDENTITY
     };
     let opened = Wal::open(
         directory.path(),
-        other,
+        other_identity,
         Options::default(),
         Reports::default(),
     );
@@ -292,7 +295,7 @@ fn a_backup_that_was_replaced_is_not_read_as_the_one_that_was_verified() {
         SnapshotStore::open(Arc::new(RealFileSystem), directory.path(), IDENTITY.cluster).unwrap();
     let store_snapshot =
         |index, chunks: Vec<_>| store.keep(&manifest(index), chunks.into_iter()).unwrap();
-    let file = |index| {
+    let snapshot_path = |index| {
         let entries = std::fs::read_dir(directory.path()).unwrap();
         let mut paths = entries.map(|entry| entry.unwrap().path());
         let prefix = format!("{index:016x}");
@@ -303,11 +306,16 @@ fn a_backup_that_was_replaced_is_not_read_as_the_one_that_was_verified() {
     store_snapshot(2, [chunks(2), chunks(2)].concat());
     // The same chunk sizes as the first.
     store_snapshot(3, chunks(3));
-    let first = Backup::verify(&file(1)).unwrap();
-    let read = || first.chunks().unwrap().collect::<Result<Vec<_>, _>>();
+    let first_backup = Backup::verify(&snapshot_path(1)).unwrap();
+    let read = || {
+        first_backup
+            .chunks()
+            .unwrap()
+            .collect::<Result<Vec<_>, _>>()
+    };
     assert_eq!(read().unwrap(), chunks(1));
     for later_index in [2, 3] {
-        std::fs::rename(file(later_index), first.file()).unwrap();
+        std::fs::rename(snapshot_path(later_index), first_backup.file()).unwrap();
         let error = read().expect_err("it is another state");
         assert!(error.to_string().contains("changed"), "{error}");
     }
@@ -325,8 +333,8 @@ fn the_bootstrap_file_has_room_for_every_node() {
         .collect();
     bootstrap.founders = Founders::Nodes(nodes.collect());
     bootstrap.write(&RealFileSystem, directory.path()).unwrap();
-    let read = Founding::read(&RealFileSystem, directory.path());
-    assert!(read.unwrap() == Some(bootstrap));
+    let read_result = Founding::read(&RealFileSystem, directory.path());
+    assert!(read_result.unwrap() == Some(bootstrap));
 }
 
 /// Writes and syncs of an unlinked file succeed, so only an explicit check can notice.
@@ -351,11 +359,11 @@ fn a_log_fails_when_its_directory_is_deleted_moved_or_replaced() {
         ..Options::default()
     };
     let mut logs = Vec::new();
-    for (number, mistake) in mistakes.into_iter().enumerate() {
+    for (mistake_index, mistake) in mistakes.into_iter().enumerate() {
         for needs_new_segment in [false, true] {
             let data_dir = directory
                 .path()
-                .join(format!("{number}-{needs_new_segment}"));
+                .join(format!("{mistake_index}-{needs_new_segment}"));
             format(&data_dir, IDENTITY).unwrap();
             let reports = Reports::default();
             let mut opened = Wal::open(&data_dir, IDENTITY, options, reports.clone()).unwrap();

@@ -57,15 +57,15 @@ impl Registers {
 
     /// Serves the log's reclaim request, if there is one.
     fn reclaim(&mut self) -> bool {
-        let Some(before) = self.opened.wal.reclaim(GROUP) else {
+        let Some(reclaim_before) = self.opened.wal.reclaim(GROUP) else {
             return false;
         };
         for register in 0..8 {
-            if Lsn(self.newest_lsns[register]) < before {
+            if Lsn(self.newest_lsns[register]) < reclaim_before {
                 self.write(register);
             }
         }
-        self.opened.wal.release(GROUP, before);
+        self.opened.wal.release(GROUP, reclaim_before);
         // The release is processed when the next batch is written.
         self.put(b"traffic");
         self.put(b"traffic");
@@ -131,15 +131,18 @@ fn no_crash_loses_records_that_are_rewritten_or_brings_the_old_ones_back() {
     append_range(&mut opened, &reports, 1..=3);
     disk.start_recording();
     let records = [1, 2, 3].map(payload);
-    let rewritten = batch(GROUP, 4, &records.each_ref().map(|bytes| &bytes[..]));
-    assert!(opened.wal.write_anew(rewritten));
+    let rewritten_batch = batch(GROUP, 4, &records.each_ref().map(|bytes| &bytes[..]));
+    assert!(opened.wal.write_anew(rewritten_batch));
     reports.wait_durable(6);
     drop(opened);
     let (mut old_count, mut new_count) = (0, 0);
     for state in disk.history() {
-        let pending = state.pending_changes();
-        assert!(pending <= 12, "{pending} pending changes are too many");
-        for survivor_mask in 0..1_u64 << pending {
+        let pending_count = state.pending_changes();
+        assert!(
+            pending_count <= 12,
+            "{pending_count} pending changes are too many"
+        );
+        for survivor_mask in 0..1_u64 << pending_count {
             let opened = try_open(&state.crash(survivor_mask), &Reports::default()).unwrap();
             let (lsns, recovered): (Vec<_>, Vec<_>) = opened
                 .records
@@ -193,11 +196,11 @@ fn the_log_is_short_again_when_the_records_of_a_silent_group_are_rewritten() {
     };
     assert_eq!((read(0), read(2)), (None, None));
     let records = read(3).expect("three bytes");
-    let mut rewritten = batch(IDLE_GROUP, 3, &[]);
+    let mut rewritten_batch = batch(IDLE_GROUP, 3, &[]);
     for record in &records {
-        rewritten.push(|out| out.extend_from_slice(&record.bytes));
+        rewritten_batch.push(|out| out.extend_from_slice(&record.bytes));
     }
-    assert!(opened.wal.write_anew(rewritten));
+    assert!(opened.wal.write_anew(rewritten_batch));
     write_until(&mut opened, &|opened| {
         opened.wal.reclaim(IDLE_GROUP).is_none()
     });

@@ -31,7 +31,7 @@ fn st_02_a_second_crash_while_a_torn_tail_is_cut_loses_nothing() {
     disk.start_recording();
     // The last record has three sectors, any of which may be missing.
     append_range(&mut opened, &reports, 2..=2);
-    let (mut torn_count, mut cases) = (0, 0);
+    let (mut torn_count, mut image_count) = (0, 0);
     for state in disk.history() {
         for survivor_mask in 0..1_u64 << state.pending_changes() {
             let image = state.crash(survivor_mask);
@@ -41,19 +41,19 @@ fn st_02_a_second_crash_while_a_torn_tail_is_cut_loses_nothing() {
             }
             drop(probe);
             torn_count += 1;
-            cases += crash_again(&image, state.acknowledged_lsn);
+            image_count += crash_again(&image, state.acknowledged_lsn);
         }
     }
-    println!("{torn_count} torn tails, {cases} second crashes");
-    assert!(torn_count >= 5 && cases > 300);
+    println!("{torn_count} torn tails, {image_count} second crashes");
+    assert!(torn_count >= 5 && image_count > 300);
 }
 
-fn crash_again(image: &FaultyDisk, acknowledged: u64) -> u64 {
-    image.state().acknowledged_lsn = acknowledged;
+fn crash_again(image: &FaultyDisk, acknowledged_lsn: u64) -> u64 {
+    image.state().acknowledged_lsn = acknowledged_lsn;
     image.start_recording();
     let (mut opened, reports) = open(image);
-    let next = opened.durable(GROUP).0 + 1;
-    append_and_wait(&mut opened.wal, &reports, next, &payload(next));
+    let next_lsn = opened.durable(GROUP).0 + 1;
+    append_and_wait(&mut opened.wal, &reports, next_lsn, &payload(next_lsn));
     let history = image.history();
     drop(opened);
     check_every_crash(&history, 2)
@@ -68,7 +68,7 @@ fn crash_again(image: &FaultyDisk, acknowledged: u64) -> u64 {
 fn p2_a_kill_and_then_a_loss_of_power_lose_nothing_that_was_acknowledged() {
     let small_payload = |lsn: u64| payload(lsn);
     let segment_filling_payload = |lsn: u64| vec![lsn as u8; 1500 + 512 * (lsn as usize % 2)];
-    let mut cases = 0;
+    let mut image_count = 0;
     for payload_of in [small_payload, segment_filling_payload] {
         let disk = formatted_disk();
         let reports = Reports::default();
@@ -84,11 +84,11 @@ fn p2_a_kill_and_then_a_loss_of_power_lose_nothing_that_was_acknowledged() {
         let history = disk.history();
         drop(opened);
         for state in history {
-            cases += lose_power(&state.after_kill(), options, &payload_of);
+            image_count += lose_power(&state.after_kill(), options, &payload_of);
         }
     }
-    println!("{cases} losses of power after a kill");
-    assert!(cases > 1000);
+    println!("{image_count} losses of power after a kill");
+    assert!(image_count > 1000);
 }
 
 fn lose_power(
@@ -96,7 +96,7 @@ fn lose_power(
     options: Options,
     payload_of: &dyn Fn(u64) -> Vec<u8>,
 ) -> u64 {
-    let mut cases = 0;
+    let mut image_count = 0;
     let acknowledged_lsn = killed_disk.state().acknowledged_lsn;
     killed_disk.start_recording();
     let opened = open_with(killed_disk, &Reports::default(), options).unwrap();
@@ -127,10 +127,10 @@ fn lose_power(
                     .iter()
                     .all(|(lsn, recovered)| *recovered == payload_of(*lsn))
             );
-            cases += 1;
+            image_count += 1;
         }
     }
-    cases
+    image_count
 }
 
 /// S10: however few bytes the system writes at a time, the group is complete.
@@ -143,10 +143,10 @@ fn s10_writes_of_any_length_are_continued() {
         });
         let (mut opened, reports) = open(&disk);
         append_range(&mut opened, &reports, 1..=3);
-        let crashed = disk.state().crash(0);
+        let crashed_disk = disk.state().crash(0);
         drop(opened);
         assert_eq!(
-            recovered_count(&crashed).unwrap(),
+            recovered_count(&crashed_disk).unwrap(),
             3,
             "{write_bytes_max} bytes at a time"
         );
@@ -170,14 +170,14 @@ fn s3_corruption_in_a_released_record_is_reported_too() {
     drop(opened);
     let image = image.copy();
     assert!(!image.paths().contains(&segment_path(2)));
-    let start = group_offsets(&image, 3)[0];
-    image.damage(&segment_path(3), |bytes| bytes[start + 60] ^= 1);
+    let group_offset = group_offsets(&image, 3)[0];
+    image.damage(&segment_path(3), |bytes| bytes[group_offset + 60] ^= 1);
     let Err(OpenError::Damaged(damage)) = recovered_count(&image) else {
         panic!("not reported as damage");
     };
     assert_eq!(
         (damage.file, damage.offset),
-        (segment_path(3), start as u64)
+        (segment_path(3), group_offset as u64)
     );
     assert_eq!(damage.lost, Some((GROUP, Lsn(3))));
 }
@@ -188,7 +188,7 @@ fn s13_a_wiped_disk_does_not_open() {
     let disk = FaultyDisk::default();
     assert!(matches!(
         try_open(&disk, &Reports::default()),
-        Err(OpenError::NotFormatted { dir: found }) if found == dir()
+        Err(OpenError::NotFormatted { dir: reported_dir }) if reported_dir == dir()
     ));
 }
 
@@ -258,8 +258,8 @@ fn large_records_among_small_ones_are_one_group() {
 }
 
 /// Each record as a batch of its own.
-fn append_each(wal: &mut Wal, records: &[Vec<u8>], first: u64) {
-    for (lsn, bytes) in (first..).zip(records) {
+fn append_each(wal: &mut Wal, records: &[Vec<u8>], first_lsn: u64) {
+    for (lsn, bytes) in (first_lsn..).zip(records) {
         wal.append(record(lsn, bytes));
     }
 }
@@ -289,12 +289,12 @@ fn a_large_buffer_is_used_again() {
 #[test]
 fn st_07_a_torn_hard_state_falls_back_to_the_older_and_a_corrupt_one_fails_the_start() {
     let newest_offset = group_offsets(&crate::simulated::crashed_log(), 1)[2] + 40;
-    let torn = crate::simulated::crashed_log();
-    torn.damage(&segment_path(1), |bytes| bytes.truncate(newest_offset));
-    assert_eq!(recovered_count(&torn).unwrap(), 2);
-    let corrupted = crate::simulated::stopped_log();
-    corrupted.damage(&segment_path(1), |bytes| bytes[newest_offset] ^= 2);
-    assert_eq!(expect_damage(&corrupted).lost, Some((GROUP, Lsn(3))));
+    let torn_disk = crate::simulated::crashed_log();
+    torn_disk.damage(&segment_path(1), |bytes| bytes.truncate(newest_offset));
+    assert_eq!(recovered_count(&torn_disk).unwrap(), 2);
+    let corrupted_disk = crate::simulated::stopped_log();
+    corrupted_disk.damage(&segment_path(1), |bytes| bytes[newest_offset] ^= 2);
+    assert_eq!(expect_damage(&corrupted_disk).lost, Some((GROUP, Lsn(3))));
 }
 
 /// ST-06: the same record is damaged on every replica. None of them starts, and each names the record: an
@@ -303,8 +303,8 @@ fn st_07_a_torn_hard_state_falls_back_to_the_older_and_a_corrupt_one_fails_the_s
 fn st_06_a_record_damaged_everywhere_is_named_everywhere() {
     let replicas = [(); 3].map(|()| crate::simulated::stopped_log());
     for replica in &replicas {
-        let start = group_offsets(replica, 1)[1];
-        replica.damage(&segment_path(1), |bytes| bytes[start + 70] ^= 8);
+        let group_offset = group_offsets(replica, 1)[1];
+        replica.damage(&segment_path(1), |bytes| bytes[group_offset + 70] ^= 8);
         assert_eq!(expect_damage(replica).lost, Some((GROUP, Lsn(2))));
     }
 }

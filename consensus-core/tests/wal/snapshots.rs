@@ -88,12 +88,12 @@ fn rf82_a_crash_anywhere_in_a_write_leaves_the_one_before() {
     let mut crash_count = 0;
     for state in disk.history() {
         let was_reported = state.acknowledged_lsn > 0;
-        let pending = state.pending_changes();
+        let pending_count = state.pending_changes();
         assert!(
-            pending <= 12,
-            "{pending} pending changes are too many to try"
+            pending_count <= 12,
+            "{pending_count} pending changes are too many to try"
         );
-        for survivor_mask in 0..1u64 << pending {
+        for survivor_mask in 0..1u64 << pending_count {
             crash_count += 1;
             let disk = state.crash(survivor_mask);
             let store = open_store(&disk);
@@ -174,15 +174,15 @@ fn a_full_disk_leaves_no_partial_file_and_keeps_stored_snapshots() {
 fn a_state_that_panics_while_it_is_read_leaves_nothing_behind() {
     let disk = FaultyDisk::default();
     store_snapshot(&disk, 5);
-    let (store, before) = (open_store(&disk), disk.paths());
-    let large = Bytes::from(vec![1; 3 << 20]);
+    let (store, paths_before) = (open_store(&disk), disk.paths());
+    let large_chunk = Bytes::from(vec![1; 3 << 20]);
     let panicking_chunks = (0..2).map(|piece| match piece {
-        0 => large.clone(),
+        0 => large_chunk.clone(),
         _ => panic!("the state cannot be read"),
     });
     let keep = AssertUnwindSafe(|| store.keep(&manifest(9), panicking_chunks));
     assert!(catch_unwind(keep).is_err());
-    assert_eq!(disk.paths(), before);
+    assert_eq!(disk.paths(), paths_before);
 }
 
 /// A replica restarted before its predecessor's writer had abandoned its snapshot.
@@ -204,13 +204,13 @@ fn an_unfinished_snapshot_may_vanish_while_the_directory_is_opened() {
 fn an_abandoned_snapshot_is_not_synced() {
     let disk = FaultyDisk::default();
     let store = open_store(&disk);
-    let syncs = disk.state().faults.sync_count;
-    let stored = store.keep_while(&manifest(5), chunks(5).into_iter(), || false);
+    let syncs_before = disk.state().faults.sync_count;
+    let store_result = store.keep_while(&manifest(5), chunks(5).into_iter(), || false);
     assert!(
-        matches!(stored, Err(SnapshotError::Stopped { .. })),
-        "{stored:?}"
+        matches!(store_result, Err(SnapshotError::Stopped { .. })),
+        "{store_result:?}"
     );
-    assert_eq!(disk.state().faults.sync_count, syncs);
+    assert_eq!(disk.state().faults.sync_count, syncs_before);
     assert_eq!(disk.paths().len(), 0);
 }
 
@@ -289,8 +289,8 @@ fn an_ignored_snapshot_is_kept_until_another_one_arrives() {
         assert!(store.receive(&ignored).unwrap().is_none());
         store.mark_ignored(ignored.id);
     }
-    let next = store_snapshot(&FaultyDisk::default(), 12);
-    assert!(store.receive(&next).unwrap().is_some());
+    let next_manifest = store_snapshot(&FaultyDisk::default(), 12);
+    assert!(store.receive(&next_manifest).unwrap().is_some());
     assert_eq!(store.manifests(), [current]);
 }
 
@@ -323,7 +323,7 @@ fn a_file_that_cannot_be_deleted_stops_nothing_and_is_deleted_later() {
 fn a_snapshot_that_was_damaged_later_is_replaced_by_the_next_state() {
     let disk = FaultyDisk::default();
     let store = open_store(&disk);
-    let first = store.keep(&manifest(5), chunks(5).into_iter()).unwrap();
+    let first_manifest = store.keep(&manifest(5), chunks(5).into_iter()).unwrap();
     let file = first_file(&disk);
     disk.damage(&file, |bytes| bytes[60] ^= 1);
     let error = store.verify_again(manifest(5).id).unwrap_err();
@@ -338,7 +338,7 @@ fn a_snapshot_that_was_damaged_later_is_replaced_by_the_next_state() {
     assert_eq!(stored.id, manifest(5).id);
     // Other nodes tell the two apart by size, and so never resume a copy of the first with bytes of
     // the second.
-    assert_ne!(stored.size, first.size);
+    assert_ne!(stored.size, first_manifest.size);
     assert_eq!(stored.size, disk.bytes(&file).len() as u64);
     assert_eq!(store.verify_again(stored.id), Ok(()));
     assert_eq!(read(&store, 5).unwrap(), chunks(5));
@@ -392,11 +392,11 @@ fn a_copy_that_does_not_match_its_manifest_is_never_kept() {
     bytes[60] ^= 1;
     assert!(copy_into(&target, &manifest, &bytes).is_err());
     bytes[60] ^= 1;
-    let other = Manifest {
+    let wrong_manifest = Manifest {
         index: Index(6),
         ..manifest.clone()
     };
-    assert!(copy_into(&target, &other, &bytes).is_err());
+    assert!(copy_into(&target, &wrong_manifest, &bytes).is_err());
     let mut oversized = target.receive(&manifest).unwrap().unwrap();
     oversized.write(&bytes).unwrap();
     assert!(oversized.write(b"!").is_err(), "more than was announced");
@@ -412,8 +412,8 @@ fn a_copy_that_does_not_match_its_manifest_is_never_kept() {
 fn another_clusters_snapshot_is_rejected() {
     let disk = FaultyDisk::default();
     store_snapshot(&disk, 5);
-    let other = consensus_core::ClusterId(0xbad);
-    let store = SnapshotStore::open(Arc::new(disk), dir(), other).unwrap();
+    let other_cluster = consensus_core::ClusterId(0xbad);
+    let store = SnapshotStore::open(Arc::new(disk), dir(), other_cluster).unwrap();
     let error = read(&store, 5).unwrap_err();
     assert!(matches!(error, SnapshotError::Foreign { .. }), "{error}");
 }
@@ -423,11 +423,11 @@ fn a_snapshot_round_trips_on_real_files() {
     let directory = TempDir::new().unwrap();
     let dir = directory.path().join("snapshots");
     let open = || SnapshotStore::open(Arc::new(RealFileSystem), &dir, IDENTITY.cluster).unwrap();
-    let large: Vec<Bytes> = (0..30u8).map(|i| vec![i; 400 << 10].into()).collect();
+    let large_chunks: Vec<Bytes> = (0..30u8).map(|i| vec![i; 400 << 10].into()).collect();
     open()
-        .keep(&manifest(5), large.clone().into_iter())
+        .keep(&manifest(5), large_chunks.clone().into_iter())
         .unwrap();
-    assert_eq!(read(&open(), 5).unwrap(), large);
+    assert_eq!(read(&open(), 5).unwrap(), large_chunks);
 }
 
 /// A node whose state is on disk reads only the first chunk when it starts.

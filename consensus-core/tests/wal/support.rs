@@ -107,8 +107,8 @@ pub(crate) fn record(lsn: u64, bytes: &[u8]) -> Append {
     batch(GROUP, lsn, &[bytes])
 }
 
-pub(crate) fn batch(group: GroupId, first: u64, records: &[&[u8]]) -> Append {
-    let mut append = Append::new(group, Lsn(first));
+pub(crate) fn batch(group: GroupId, first_lsn: u64, records: &[&[u8]]) -> Append {
+    let mut append = Append::new(group, Lsn(first_lsn));
     for bytes in records {
         append.push(|out| out.extend_from_slice(bytes));
     }

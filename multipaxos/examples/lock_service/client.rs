@@ -16,11 +16,11 @@ pub(crate) type AnyResult<T> = Result<T, Box<dyn Error>>;
 
 /// Parses a lease duration, given in whole seconds.
 pub(crate) fn lease(seconds: &str) -> AnyResult<Duration> {
-    let longest = u64::MAX / 1000;
+    let seconds_max = u64::MAX / 1000;
     match seconds.parse() {
-        Ok(seconds) if seconds <= longest => Ok(Duration::from_secs(seconds)),
+        Ok(seconds) if seconds <= seconds_max => Ok(Duration::from_secs(seconds)),
         _ => Err(format!(
-            "`{seconds}` is not a lease duration; write whole seconds, at most {longest}, which \
+            "`{seconds}` is not a lease duration; write whole seconds, at most {seconds_max}, which \
              never expires"
         )
         .into()),
@@ -72,7 +72,7 @@ pub(crate) struct Holder {
 }
 
 /// The error for a lease that has expired, or may have.
-const LOST: &str = "lost: the lease has run out";
+const LEASE_LOST: &str = "lost: the lease has run out";
 
 impl Holder {
     pub(crate) async fn open(mut caller: Caller, lease: Duration) -> AnyResult<Self> {
@@ -96,7 +96,7 @@ impl Holder {
     /// Returns the service's response, if it arrives while the lease is known to be valid.
     async fn execute(&mut self, operation: &Operation) -> AnyResult<Outcome> {
         let response = timeout_at(self.valid_until, self.caller.execute(operation));
-        response.await.map_err(|_| LOST)?
+        response.await.map_err(|_| LEASE_LOST)?
     }
 
     async fn renew(&mut self) -> AnyResult<()> {
@@ -107,32 +107,32 @@ impl Holder {
         Ok(())
     }
 
-    async fn keep_when_due(&mut self) -> AnyResult<()> {
-        sleep_until(self.due()).await;
+    async fn renew_when_due(&mut self) -> AnyResult<()> {
+        sleep_until(self.renewal_due_at()).await;
         self.renew().await
     }
 
     /// Returns when the lease is due for renewal.
-    fn due(&self) -> Instant {
+    fn renewal_due_at(&self) -> Instant {
         self.valid_until - self.lease * 2 / 3
     }
 
     /// Waits until the lock is granted.
     pub(crate) async fn lock(&mut self, name: &Bytes) -> AnyResult<Token> {
         let (session, name) = (self.session, name.clone());
-        let mut acquire = Operation::Acquire {
+        let mut operation = Operation::Acquire {
             session,
             name: name.clone(),
             waits: true,
         };
         loop {
-            if let Outcome::Held { token } = self.execute(&acquire).await? {
+            if let Outcome::Held { token } = self.execute(&operation).await? {
                 return Ok(token);
             }
             let name = name.clone();
-            acquire = Operation::Stands { session, name };
+            operation = Operation::Stands { session, name };
             sleep(POLL_INTERVAL).await;
-            if Instant::now() >= self.due() {
+            if Instant::now() >= self.renewal_due_at() {
                 self.renew().await?;
             }
         }
@@ -144,7 +144,7 @@ impl Holder {
         let mut done = std::pin::pin!(done);
         loop {
             tokio::select! {
-                kept = self.keep_when_due() => kept?,
+                renewal_result = self.renew_when_due() => renewal_result?,
                 () = &mut done => break,
             }
         }

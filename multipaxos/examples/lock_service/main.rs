@@ -75,14 +75,14 @@ async fn command(stderr: NonBlocking) -> AnyResult<()> {
     };
     let addresses = addresses.split(',').map(str::parse);
     let addresses = addresses.collect::<Result<Vec<_>, _>>()?;
-    let site = ClusterDir::open_or_create(dir.as_ref(), &addresses)?;
+    let cluster_dir = ClusterDir::open_or_create(dir.as_ref(), &addresses)?;
     let command: Vec<&str> = command.iter().map(String::as_str).collect();
     if let ["run", node] = command[..] {
-        return run(&site, NodeId(node.parse()?), stderr).await;
+        return run(&cluster_dir, NodeId(node.parse()?), stderr).await;
     }
     let operation = match command[..] {
-        ["hold", name, seconds] => return hold(&site, name, lease(seconds)?).await,
-        ["watch", prefix] => return watch(&site.client()?, prefix).await,
+        ["hold", name, seconds] => return hold(&cluster_dir, name, lease(seconds)?).await,
+        ["watch", prefix] => return watch(&cluster_dir.client()?, prefix).await,
         ["open", seconds] => Operation::Open {
             lease: lease(seconds)?.as_millis() as u64,
         },
@@ -92,10 +92,10 @@ async fn command(stderr: NonBlocking) -> AnyResult<()> {
         ["close", session] => Operation::Close {
             session: session.parse()?,
         },
-        [lock @ ("lock" | "try-lock"), session, name] => Operation::Acquire {
+        [verb @ ("lock" | "try-lock"), session, name] => Operation::Acquire {
             session: session.parse()?,
             name: name.to_owned().into(),
-            waits: lock == "lock",
+            waits: verb == "lock",
         },
         ["release", session, name] => Operation::Release {
             session: session.parse()?,
@@ -115,7 +115,7 @@ async fn command(stderr: NonBlocking) -> AnyResult<()> {
         },
         _ => return Err(USAGE.into()),
     };
-    let client = site.client()?;
+    let client = cluster_dir.client()?;
     if let Operation::Check { .. } | Operation::Holder { .. } = operation {
         return print(query(&client, &operation).await?);
     }
@@ -128,11 +128,11 @@ async fn command(stderr: NonBlocking) -> AnyResult<()> {
     }
 }
 
-async fn run(site: &ClusterDir, node: NodeId, stderr: NonBlocking) -> AnyResult<()> {
+async fn run(cluster_dir: &ClusterDir, node: NodeId, stderr: NonBlocking) -> AnyResult<()> {
     // Log the node's events, such as leader changes.
     let log = tracing_subscriber::fmt().with_writer(stderr);
     log.with_ansi(false).init();
-    let mut node = site
+    let mut node = cluster_dir
         .start::<MultiPaxos, _>(node, Service::default())
         .await?;
     node.keep_time(TICK, |tick| encode(&Operation::Tick { tick }))?;
@@ -159,20 +159,20 @@ fn print(outcome: Outcome) -> AnyResult<()> {
 }
 
 /// Holds a lock until standard input is closed.
-async fn hold(site: &ClusterDir, name: &str, lease: Duration) -> AnyResult<()> {
+async fn hold(cluster_dir: &ClusterDir, name: &str, lease: Duration) -> AnyResult<()> {
     // Start reading before acquiring the lock: the parent process may close standard input
     // immediately.
-    let (end, end_signal) = oneshot::channel();
+    let (stdin_closed_sender, stdin_closed) = oneshot::channel();
     std::thread::spawn(move || {
         let _ = std::io::stdin().read_to_end(&mut Vec::new());
-        let _ = end.send(());
+        let _ = stdin_closed_sender.send(());
     });
-    let caller = Caller::connect(&site.client()?).await?;
+    let caller = Caller::connect(&cluster_dir.client()?).await?;
     let mut holder = Holder::open(caller, lease).await?;
     let token = holder.lock(&name.to_owned().into()).await?;
     println!("held {name} {token}");
     let done = async {
-        let _ = end_signal.await;
+        let _ = stdin_closed.await;
     };
     holder.keep_until(done).await
 }
@@ -180,15 +180,26 @@ async fn hold(site: &ClusterDir, name: &str, lease: Duration) -> AnyResult<()> {
 /// Prints lock events, and keeps going when nodes fail.
 async fn watch(client: &Client, prefix: &str) -> AnyResult<()> {
     // Query past the last event, so that the response carries the current log index.
-    let mut after = u64::MAX;
+    let mut after_index = u64::MAX;
     loop {
         let prefix = prefix.to_owned().into();
-        match query(client, &Operation::Events { prefix, after }).await? {
-            Outcome::Events { until, events } => {
-                if after == u64::MAX {
-                    println!("watching from {until}");
+        match query(
+            client,
+            &Operation::Events {
+                prefix,
+                after: after_index,
+            },
+        )
+        .await?
+        {
+            Outcome::Events {
+                until: until_index,
+                events,
+            } => {
+                if after_index == u64::MAX {
+                    println!("watching from {until_index}");
                 }
-                after = until;
+                after_index = until_index;
                 for event in events {
                     let change = match event.change {
                         Change::Granted => "granted",
@@ -199,9 +210,9 @@ async fn watch(client: &Client, prefix: &str) -> AnyResult<()> {
                     println!("{change} {name} {}", event.token);
                 }
             }
-            Outcome::Forgotten { until } => {
-                println!("missed the events up to {until}");
-                after = until;
+            Outcome::Forgotten { until: until_index } => {
+                println!("missed the events up to {until_index}");
+                after_index = until_index;
             }
             _ => return Err("the service returned no events".into()),
         }

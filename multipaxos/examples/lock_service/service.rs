@@ -13,9 +13,9 @@ use std::{
 /// and of one that has not started.
 const NEVER: Duration = Duration::from_millis(u64::MAX);
 /// Maximum number of events retained for watchers.
-const EVENTS: usize = 10_000;
+const EVENTS_MAX: usize = 10_000;
 /// Maximum total size of the lock names in retained events, so that all events fit one response.
-const EVENT_BYTES: usize = 4 << 20;
+const EVENT_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Session {
@@ -41,10 +41,10 @@ impl Session {
         Self { lease, expires_at }
     }
 
-    /// Handles a tick and returns whether the lease has expired. `is_new` is true if the tick
+    /// Handles a tick and returns whether the lease has expired. `has_advanced` is true if the tick
     /// advanced the clock.
-    fn ticks(&mut self, now: Duration, is_new: bool) -> bool {
-        if self.expires_at == NEVER && is_new {
+    fn on_tick(&mut self, now: Duration, has_advanced: bool) -> bool {
+        if self.expires_at == NEVER && has_advanced {
             // Add one millisecond, because the clock rounds down.
             let starts_at = now.saturating_add(Duration::from_millis(1));
             *self = Self::starting_at(starts_at, self.lease);
@@ -67,39 +67,39 @@ pub(crate) struct Lock {
 pub(crate) struct Service {
     pub(crate) clock: LogClock,
     /// Offset added to each log index.
-    pub(crate) raised: u64,
+    pub(crate) index_offset: u64,
     /// Invariant: contains every holder and every waiting session.
     pub(crate) sessions: BTreeMap<SessionId, Session>,
     pub(crate) locks: BTreeMap<Bytes, Lock>,
     /// Log index of the latest lock event.
-    pub(crate) changed: u64,
+    pub(crate) last_event_index: u64,
     /// `events` contains every event after this log index.
-    pub(crate) forgotten: u64,
+    pub(crate) discarded_through: u64,
     pub(crate) events: VecDeque<Event>,
     /// Total size of the names in `events`.
     event_bytes: usize,
 }
 
 impl Service {
-    pub(crate) fn remember(&mut self, event: Event) {
+    pub(crate) fn push_event(&mut self, event: Event) {
         self.event_bytes += event.name.len();
         self.events.push_back(event);
     }
 
     fn record_event(&mut self, index: u64, name: Bytes, token: Token, change: Change) {
-        self.changed = index;
-        self.remember(Event {
+        self.last_event_index = index;
+        self.push_event(Event {
             at: index,
             name,
             token,
             change,
         });
         // Discard all events of a log index together: one tick can expire many sessions.
-        while (self.events.len() > EVENTS || self.event_bytes > EVENT_BYTES)
+        while (self.events.len() > EVENTS_MAX || self.event_bytes > EVENT_BYTES_MAX)
             && let Some(oldest) = self.events.pop_front()
         {
             self.event_bytes -= oldest.name.len();
-            self.forgotten = oldest.at;
+            self.discarded_through = oldest.at;
         }
     }
 
@@ -108,48 +108,48 @@ impl Service {
         let Some(lock) = self.locks.get_mut(name) else {
             return;
         };
-        let before = lock.token;
-        let next = lock.waiting.pop_front();
-        match next {
-            Some(next) => (lock.holder, lock.token) = (next, index),
+        let previous_token = lock.token;
+        let next_holder = lock.waiting.pop_front();
+        match next_holder {
+            Some(next_holder) => (lock.holder, lock.token) = (next_holder, index),
             None => drop(self.locks.remove(name)),
         }
-        self.record_event(index, name.clone(), before, change);
-        if next.is_some() {
+        self.record_event(index, name.clone(), previous_token, change);
+        if next_holder.is_some() {
             self.record_event(index, name.clone(), index, Change::Granted);
         }
     }
 
     /// Ends these sessions. All are removed before any lock is passed on: if one of them became the
     /// next holder, the same token would be issued twice.
-    fn end(&mut self, index: u64, ended_sessions: &[SessionId]) {
+    fn end_sessions(&mut self, index: u64, ended_sessions: &[SessionId]) {
         for session in ended_sessions {
             self.sessions.remove(session);
         }
-        let mut lost = Vec::new();
+        let mut lost_locks = Vec::new();
         for (name, lock) in &mut self.locks {
             lock.waiting
                 .retain(|waiter| self.sessions.contains_key(waiter));
             if !self.sessions.contains_key(&lock.holder) {
-                lost.push(name.clone());
+                lost_locks.push(name.clone());
             }
         }
-        for name in lost {
+        for name in lost_locks {
             self.pass_on(index, &name, Change::Lost);
         }
     }
 
     fn tick(&mut self, index: u64, tick: Tick) {
-        let before = self.clock;
+        let previous_clock = self.clock;
         self.clock.advance(tick);
         // Ignore a tick from a former leader: it may predate a lease that has not started.
-        let (now, is_new) = (self.clock.now(), self.clock != before);
+        let (now, has_advanced) = (self.clock.now(), self.clock != previous_clock);
         let sessions = self.sessions.iter_mut();
-        let expired =
-            sessions.filter_map(|(id, session)| session.ticks(now, is_new).then_some(*id));
-        let expired: Vec<SessionId> = expired.collect();
-        if !expired.is_empty() {
-            self.end(index, &expired);
+        let expired_sessions =
+            sessions.filter_map(|(id, session)| session.on_tick(now, has_advanced).then_some(*id));
+        let expired_sessions: Vec<SessionId> = expired_sessions.collect();
+        if !expired_sessions.is_empty() {
+            self.end_sessions(index, &expired_sessions);
         }
     }
 
@@ -173,7 +173,7 @@ impl Service {
         if should_wait && lock.holder != session && !lock.waiting.contains(&session) {
             lock.waiting.push_back(session);
         }
-        match self.standing(session, &name) {
+        match self.lock_status(session, &name) {
             Outcome::NotHeld {} => Outcome::Busy {
                 token: self.locks[&name].token,
             },
@@ -182,7 +182,7 @@ impl Service {
     }
 
     fn release(&mut self, index: u64, session: SessionId, name: &Bytes) -> Outcome {
-        match self.standing(session, name) {
+        match self.lock_status(session, name) {
             Outcome::Held { .. } => self.pass_on(index, name, Change::Released),
             Outcome::Waiting { .. } => {
                 let lock = self
@@ -196,7 +196,7 @@ impl Service {
         Outcome::Done {}
     }
 
-    fn standing(&self, session: SessionId, name: &Bytes) -> Outcome {
+    fn lock_status(&self, session: SessionId, name: &Bytes) -> Outcome {
         let Some(lock) = self.locks.get(name) else {
             return Outcome::NotHeld {};
         };
@@ -204,23 +204,23 @@ impl Service {
             return Outcome::Held { token: lock.token };
         }
         match lock.waiting.iter().position(|waiter| *waiter == session) {
-            Some(before) => Outcome::Waiting {
-                before: before as u64,
+            Some(queue_position) => Outcome::Waiting {
+                before: queue_position as u64,
             },
             None => Outcome::NotHeld {},
         }
     }
 
-    fn events(&self, prefix: &Bytes, after: u64) -> Outcome {
-        if after < self.forgotten {
+    fn events(&self, prefix: &Bytes, after_index: u64) -> Outcome {
+        if after_index < self.discarded_through {
             return Outcome::Forgotten {
-                until: self.changed,
+                until: self.last_event_index,
             };
         }
-        let first = self.events.partition_point(|event| event.at <= after);
-        let events = self.events.range(first..);
+        let first_position = self.events.partition_point(|event| event.at <= after_index);
+        let events = self.events.range(first_position..);
         Outcome::Events {
-            until: self.changed,
+            until: self.last_event_index,
             events: events
                 .filter(|event| event.name.starts_with(prefix))
                 .cloned()
@@ -233,7 +233,7 @@ impl Service {
             Operation::Stands { session, .. } if !self.sessions.contains_key(session) => {
                 Outcome::NoSession {}
             }
-            Operation::Stands { session, name } => self.standing(*session, name),
+            Operation::Stands { session, name } => self.lock_status(*session, name),
             Operation::Check { name, token } => Outcome::Sequencer {
                 is_valid: self.locks.get(name).is_some_and(|l| l.token == *token),
             },
@@ -252,10 +252,12 @@ impl Service {
         let now = self.clock.now();
         match operation {
             Operation::Tick { tick } => self.tick(index, tick),
-            Operation::Raise { by } if by <= self.raised => {
-                return Outcome::NotRaised { above: self.raised };
+            Operation::Raise { by } if by <= self.index_offset => {
+                return Outcome::NotRaised {
+                    above: self.index_offset,
+                };
             }
-            Operation::Raise { by } => self.raised = by,
+            Operation::Raise { by } => self.index_offset = by,
             Operation::EarlierOpen { lease } => {
                 let session = Session::starting_at(now, Duration::from_millis(lease));
                 self.sessions.insert(index, session);
@@ -283,7 +285,7 @@ impl Service {
                 let session = self.sessions.get_mut(&session).expect("checked above");
                 *session = Session::starting_at(now, session.lease);
             }
-            Operation::Close { session } => self.end(index, &[session]),
+            Operation::Close { session } => self.end_sessions(index, &[session]),
             Operation::Acquire {
                 session,
                 name,
@@ -300,7 +302,7 @@ impl StateMachine for Service {
     fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {
         let operation = Operation::decode(Bytes::copy_from_slice(command));
         encode(&match operation {
-            Ok(operation) => self.execute(index.0.saturating_add(self.raised), operation),
+            Ok(operation) => self.execute(index.0.saturating_add(self.index_offset), operation),
             Err(_) => Outcome::Malformed {},
         })
     }

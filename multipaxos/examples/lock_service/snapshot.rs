@@ -13,13 +13,13 @@ use std::time::Duration;
 enum Piece {
     Head {
         clock: LogClock,
-        changed: u64,
-        forgotten: u64,
+        last_event_index: u64,
+        discarded_through: u64,
     },
     Session {
         id: u64,
         lease: u64,
-        ends: u64,
+        expires_at_ms: u64,
     },
     Lock {
         name: Bytes,
@@ -37,24 +37,24 @@ enum Piece {
 
 codec! {
     Piece version 1 {
-        1 since 1 Bulk => Head { clock, changed, forgotten },
-        2 since 1 Bulk => Session { id, lease, ends },
+        1 since 1 Bulk => Head { clock, last_event_index, discarded_through },
+        2 since 1 Bulk => Session { id, lease, expires_at_ms },
         3 since 1 Bulk => Lock { name, holder, token, waiting },
         4 since 1 Bulk => Happened { event },
         5 since 1 Bulk => Raised { by },
     }
 }
 
-const fn millis(span: Duration) -> u64 {
-    span.as_millis() as u64
+const fn millis(duration: Duration) -> u64 {
+    duration.as_millis() as u64
 }
 
 impl Service {
     pub(crate) fn into_pieces(self) -> Box<dyn Iterator<Item = Bytes> + Send> {
         let head = Piece::Head {
             clock: self.clock,
-            changed: self.changed,
-            forgotten: self.forgotten,
+            last_event_index: self.last_event_index,
+            discarded_through: self.discarded_through,
         };
         let sessions = self
             .sessions
@@ -62,7 +62,7 @@ impl Service {
             .map(|(id, session)| Piece::Session {
                 id,
                 lease: millis(session.lease),
-                ends: millis(session.expires_at),
+                expires_at_ms: millis(session.expires_at),
             });
         let locks = self.locks.into_iter().map(|(name, lock)| Piece::Lock {
             name,
@@ -73,8 +73,10 @@ impl Service {
         let events = self.events.into_iter();
         let events = events.map(|event| Piece::Happened { event });
         // Earlier versions cannot decode this piece.
-        let raised = (self.raised > 0).then_some(Piece::Raised { by: self.raised });
-        let pieces = std::iter::once(head).chain(raised);
+        let offset_piece = (self.index_offset > 0).then_some(Piece::Raised {
+            by: self.index_offset,
+        });
+        let pieces = std::iter::once(head).chain(offset_piece);
         let pieces = pieces.chain(sessions).chain(locks);
         Box::new(pieces.chain(events).map(|piece| encode(&piece)))
     }
@@ -85,14 +87,18 @@ impl Service {
             match Piece::decode(chunk).map_err(|_| "not a piece of a lock service")? {
                 Piece::Head {
                     clock,
-                    changed,
-                    forgotten,
+                    last_event_index,
+                    discarded_through,
                 } => {
-                    (service.clock, service.changed) = (clock, changed);
-                    service.forgotten = forgotten;
+                    (service.clock, service.last_event_index) = (clock, last_event_index);
+                    service.discarded_through = discarded_through;
                 }
-                Piece::Session { id, lease, ends } => {
-                    let [lease, expires_at] = [lease, ends].map(Duration::from_millis);
+                Piece::Session {
+                    id,
+                    lease,
+                    expires_at_ms,
+                } => {
+                    let [lease, expires_at] = [lease, expires_at_ms].map(Duration::from_millis);
                     service.sessions.insert(id, Session { lease, expires_at });
                 }
                 Piece::Lock {
@@ -109,8 +115,8 @@ impl Service {
                     };
                     service.locks.insert(name, lock);
                 }
-                Piece::Happened { event } => service.remember(event),
-                Piece::Raised { by } => service.raised = by,
+                Piece::Happened { event } => service.push_event(event),
+                Piece::Raised { by } => service.index_offset = by,
             }
         }
         Ok(service)

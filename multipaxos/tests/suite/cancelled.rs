@@ -42,8 +42,8 @@ fn submit(cluster: &mut Cluster, leader: u16, request: Request, cancels: bool) {
 
 #[test]
 fn a_change_of_members_that_never_got_a_slot_is_rejected() {
-    let rejected = vec![Reason::NotLeader { hint: None }];
-    for (cancels, expected) in [(false, rejected), (true, vec![])] {
+    let not_leader_rejections = vec![Reason::NotLeader { hint: None }];
+    for (cancels, expected) in [(false, not_leader_rejections), (true, vec![])] {
         let (mut cluster, leader) = cluster_with_leader();
         (1..=3).for_each(|other| cluster.cut(leader, other));
         cluster.propose(leader, "x");

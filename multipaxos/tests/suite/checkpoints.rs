@@ -21,7 +21,7 @@ struct Ledger {
     node: NodeId,
     state: State,
     disks: Rc<RefCell<BTreeMap<NodeId, State>>>,
-    syncs: Rc<Cell<u64>>,
+    sync_count: Rc<Cell<u64>>,
 }
 
 impl StateMachine for Ledger {
@@ -39,7 +39,7 @@ impl StateMachine for Ledger {
 
     fn make_durable(&mut self) -> Option<Index> {
         self.disks.borrow_mut().insert(self.node, self.state);
-        self.syncs.set(self.syncs.get() + 1);
+        self.sync_count.set(self.sync_count.get() + 1);
         may_crash();
         Some(self.state.1)
     }
@@ -54,32 +54,35 @@ impl StateMachine for Ledger {
         let text = chunks.next().ok_or("empty")?;
         let text = str::from_utf8(&text).map_err(|_| "not text")?;
         let (hash, applied) = text.split_once(' ').ok_or("no index")?;
-        let number = |text: &str| text.parse().map_err(|_| "not a number");
-        self.state = (number(hash)?, Index(number(applied)?));
+        let parse_number = |text: &str| text.parse().map_err(|_| "not a number");
+        self.state = (parse_number(hash)?, Index(parse_number(applied)?));
         Ok(())
     }
 }
 
 #[test]
 fn replicas_on_disk_agree_when_checkpoints_truncate_their_logs() {
-    let syncs = Rc::new(Cell::new(0));
-    let counter = Rc::clone(&syncs);
+    let sync_count = Rc::new(Cell::new(0));
+    let shared_sync_count = Rc::clone(&sync_count);
     let new_ledger_factory = move || {
         let disks = Rc::new(RefCell::new(BTreeMap::new()));
-        let syncs = Rc::clone(&counter);
+        let sync_count = Rc::clone(&shared_sync_count);
         move |node| Ledger {
             node,
             state: disks.borrow().get(&node).copied().unwrap_or_default(),
             disks: Rc::clone(&disks),
-            syncs: Rc::clone(&syncs),
+            sync_count: Rc::clone(&sync_count),
         }
     };
     let test = MachineTest::on_disk(new_ledger_factory, |rng| vec![rng.below(256) as u8; 3]);
     let totals = test.hold::<MultiPaxos>(0..100);
-    let (syncs, (_, snapshots_received)) = (syncs.get(), totals.snapshots);
-    println!("{syncs} syncs, {:?}, {:?}", totals.snapshots, totals.checks);
+    let (sync_count, (_, snapshots_received)) = (sync_count.get(), totals.snapshots);
+    println!(
+        "{sync_count} syncs, {:?}, {:?}",
+        totals.snapshots, totals.checks
+    );
     assert!(
-        syncs > 1_000 && snapshots_received > 10,
-        "{syncs}, {snapshots_received}"
+        sync_count > 1_000 && snapshots_received > 10,
+        "{sync_count}, {snapshots_received}"
     );
 }

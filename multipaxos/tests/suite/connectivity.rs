@@ -11,8 +11,8 @@ use std::time::Duration;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A cluster that has elected a leader.
-fn cluster_with_leader(count: u16) -> (Cluster, u16) {
-    let mut cluster = Cluster::new(count, Options::default());
+fn cluster_with_leader(node_count: u16) -> (Cluster, u16) {
+    let mut cluster = Cluster::new(node_count, Options::default());
     cluster.run(SECOND);
     let leaders = cluster.leaders();
     assert_eq!(leaders.len(), 1, "{leaders:?}");
@@ -20,24 +20,28 @@ fn cluster_with_leader(count: u16) -> (Cluster, u16) {
 }
 
 /// The other nodes.
-fn other_nodes(count: u16, node: u16) -> Vec<u16> {
-    (1..=count).filter(|other| *other != node).collect()
+fn other_nodes(node_count: u16, node: u16) -> Vec<u16> {
+    (1..=node_count).filter(|other| *other != node).collect()
 }
 
 /// The highest ballot round that any node has promised.
-fn highest_round(cluster: &Cluster, count: u16) -> u64 {
-    let rounds = (1..=count).map(|node| cluster.status(node).promised.round);
+fn highest_round(cluster: &Cluster, node_count: u16) -> u64 {
+    let rounds = (1..=node_count).map(|node| cluster.status(node).promised.round);
     rounds.max().unwrap_or(0)
 }
 
 #[test]
 fn a_cluster_elects_one_leader_and_keeps_it() {
-    for count in [1, 2, 3, 5, 7] {
-        let (mut cluster, leader) = cluster_with_leader(count);
-        let round = highest_round(&cluster, count);
+    for node_count in [1, 2, 3, 5, 7] {
+        let (mut cluster, leader) = cluster_with_leader(node_count);
+        let round = highest_round(&cluster, node_count);
         cluster.run(10 * SECOND);
         assert_eq!(cluster.leaders(), [leader]);
-        assert_eq!(highest_round(&cluster, count), round, "no node campaigned");
+        assert_eq!(
+            highest_round(&cluster, node_count),
+            round,
+            "no node campaigned"
+        );
     }
 }
 
@@ -99,33 +103,33 @@ fn the_only_node_that_reaches_a_quorum_takes_over() {
 #[test]
 fn a_node_that_lags_behind_may_take_over() {
     let (mut cluster, leader) = cluster_with_leader(5);
-    let lagging = other_nodes(5, leader)[0];
-    cluster.cut(leader, lagging);
-    for node in other_nodes(5, lagging) {
-        cluster.cut(lagging, node);
+    let lagging_node = other_nodes(5, leader)[0];
+    cluster.cut(leader, lagging_node);
+    for node in other_nodes(5, lagging_node) {
+        cluster.cut(lagging_node, node);
     }
     for command in ["x", "y", "z"] {
         cluster.propose(leader, command);
     }
     cluster.run(SECOND / 10);
-    assert!(cluster.committed(lagging).is_empty());
+    assert!(cluster.committed(lagging_node).is_empty());
     cluster.heal();
-    let remaining_nodes = other_nodes(5, lagging);
+    let remaining_nodes = other_nodes(5, lagging_node);
     for a in &remaining_nodes {
         for b in remaining_nodes.iter().filter(|b| *b != a) {
             cluster.cut(*a, *b);
         }
     }
-    cluster.cut(leader, lagging);
+    cluster.cut(leader, lagging_node);
     cluster.run(SECOND);
     assert!(
-        cluster.leaders().contains(&lagging),
+        cluster.leaders().contains(&lagging_node),
         "{:?}",
         cluster.leaders()
     );
-    cluster.propose(lagging, "last");
+    cluster.propose(lagging_node, "last");
     cluster.run(SECOND / 10);
-    let committed = cluster.committed(lagging);
+    let committed = cluster.committed(lagging_node);
     let commands: Vec<_> = committed
         .iter()
         .filter_map(|(_, command)| command.as_deref())
@@ -138,17 +142,17 @@ fn a_node_that_lags_behind_may_take_over() {
 #[test]
 fn a_chain_keeps_its_leader() {
     let (mut cluster, leader) = cluster_with_leader(3);
-    let [middle, end] = other_nodes(3, leader)[..] else {
+    let [middle_node, end_node] = other_nodes(3, leader)[..] else {
         panic!("three nodes");
     };
     let round = highest_round(&cluster, 3);
-    cluster.cut(leader, end);
+    cluster.cut(leader, end_node);
     cluster.run(SECOND);
     cluster.propose(leader, "x");
     cluster.run(10 * SECOND);
     assert_eq!(cluster.leaders(), [leader]);
     assert!(highest_round(&cluster, 3) <= round + 1);
-    for node in [leader, middle, end] {
+    for node in [leader, middle_node, end_node] {
         assert_eq!(
             cluster.committed(node).last(),
             Some(&(1, Some("x".into()))),
@@ -181,11 +185,11 @@ fn an_acceptor_that_fell_behind_the_trimmed_prefix_takes_part_again() {
     let mut cluster = Cluster::new(3, options);
     cluster.run(SECOND);
     let leader = cluster.leaders()[0];
-    let [other, lagging] = other_nodes(3, leader)[..] else {
+    let [healthy_follower, lagging_node] = other_nodes(3, leader)[..] else {
         panic!("three nodes");
     };
-    cluster.cut(leader, lagging);
-    cluster.cut(other, lagging);
+    cluster.cut(leader, lagging_node);
+    cluster.cut(healthy_follower, lagging_node);
     for command in ["a", "b", "c", "d"] {
         cluster.propose(leader, command);
         cluster.run(SECOND / 200);
@@ -202,16 +206,16 @@ fn an_acceptor_that_fell_behind_the_trimmed_prefix_takes_part_again() {
     cluster.ask(leader, Request::SnapshotTaken(Box::new(manifest)));
     assert_eq!(cluster.status(leader).base, Index(4));
     // The response to the first accept arrives late, when the second would be sent next.
-    let delayed = Message::Accepted {
+    let delayed_ack = Message::Accepted {
         ballot: cluster.status(leader).promised,
         first: Index(1),
         last: Index(1),
     };
-    cluster.receive(lagging, leader, delayed);
+    cluster.receive(lagging_node, leader, delayed_ack);
     cluster.heal();
     cluster.run(SECOND / 2);
     assert_eq!(cluster.leaders(), [leader]);
-    cluster.stop(other);
+    cluster.stop(healthy_follower);
     cluster.propose(leader, "e");
     cluster.run(SECOND / 20);
     assert_eq!(cluster.status(leader).chosen, Index(5));
@@ -221,17 +225,17 @@ fn an_acceptor_that_fell_behind_the_trimmed_prefix_takes_part_again() {
 #[test]
 fn a_leader_reports_which_peers_are_responsive() {
     let (mut cluster, leader) = cluster_with_leader(3);
-    let other = leader % 3 + 1;
+    let follower = leader % 3 + 1;
     let mut is_active_after = |change: &dyn Fn(&mut Cluster)| {
         change(&mut cluster);
         cluster.run(SECOND);
         cluster
-            .peer_view(leader, other)
+            .peer_view(leader, follower)
             .and_then(|peer| peer.active)
     };
     assert_eq!(is_active_after(&|_| {}), Some(true));
     assert_eq!(
-        is_active_after(&|cluster| cluster.cut(leader, other)),
+        is_active_after(&|cluster| cluster.cut(leader, follower)),
         Some(false)
     );
     assert_eq!(is_active_after(&|cluster| cluster.heal()), Some(true));

@@ -9,12 +9,12 @@ use multipaxos::{MultiPaxos, Options, Record};
 use std::time::Duration;
 
 /// Node 1 has just begun to campaign, and no other node will.
-fn cluster_with_candidate(count: u16) -> Cluster {
+fn cluster_with_candidate(node_count: u16) -> Cluster {
     let options = Options {
         elections: false,
         ..Options::default()
     };
-    let mut cluster = Cluster::new(count, options);
+    let mut cluster = Cluster::new(node_count, options);
     let transfer_request = Request::TransferLeadership {
         token: Token(1),
         to: Some(NodeId(1)),
@@ -24,8 +24,8 @@ fn cluster_with_candidate(count: u16) -> Cluster {
 }
 
 /// Node 1 leads, no other node campaigns, and nothing is in flight.
-fn cluster_with_leader(count: u16) -> Cluster {
-    let mut cluster = cluster_with_candidate(count);
+fn cluster_with_leader(node_count: u16) -> Cluster {
+    let mut cluster = cluster_with_candidate(node_count);
     cluster.run(Duration::from_millis(20));
     assert_eq!(cluster.leaders(), [1]);
     cluster.sent.clear();
@@ -34,30 +34,30 @@ fn cluster_with_leader(count: u16) -> Cluster {
 
 #[test]
 fn a_leader_is_elected_in_one_round_trip_and_announces_it() {
-    for count in [3, 5, 7] {
-        let mut cluster = cluster_with_candidate(count);
+    for node_count in [3, 5, 7] {
+        let mut cluster = cluster_with_candidate(node_count);
         cluster.run(Duration::from_millis(2));
         assert_eq!(cluster.leaders(), [1]);
         // Prepare, Promise and Decide.
-        assert_eq!(cluster.sent.len(), 3 * (usize::from(count) - 1));
+        assert_eq!(cluster.sent.len(), 3 * (usize::from(node_count) - 1));
     }
 }
 
 #[test]
 fn a_single_batch_costs_three_messages_per_peer_and_one_write_per_node() {
-    for count in [3, 5, 7] {
-        let mut cluster = cluster_with_leader(count);
+    for node_count in [3, 5, 7] {
+        let mut cluster = cluster_with_leader(node_count);
         let mut commands = Commands::default();
         (0..100).for_each(|_| commands.push(b"x"));
         let token = None;
         cluster.ask(1, Request::Propose { token, commands });
         cluster.run(Duration::from_millis(10));
-        assert_eq!(cluster.sent.len(), 3 * (usize::from(count) - 1));
-        for node in 1..=count {
+        assert_eq!(cluster.sent.len(), 3 * (usize::from(node_count) - 1));
+        for node in 1..=node_count {
             assert_eq!(cluster.committed(node).len(), 100);
-            let disk = cluster.stop(node);
-            let accepted = |record: &&Record| matches!(record, Record::Accepted { .. });
-            assert_eq!(disk.iter().filter(accepted).count(), 1);
+            let records = cluster.stop(node);
+            let is_acceptance = |record: &&Record| matches!(record, Record::Accepted { .. });
+            assert_eq!(records.iter().filter(is_acceptance).count(), 1);
         }
     }
 }
@@ -77,40 +77,40 @@ fn an_application_is_woken_for_a_command_when_it_is_chosen() {
 
 #[test]
 fn reads_cost_two_messages_per_peer_and_no_write() {
-    for count in [3, 5, 7] {
-        let mut cluster = cluster_with_leader(count);
+    for node_count in [3, 5, 7] {
+        let mut cluster = cluster_with_leader(node_count);
         cluster.ask(1, Request::Read { token: Token(2) });
         cluster.run(Duration::from_millis(10));
-        assert_eq!(cluster.sent.len(), 2 * (usize::from(count) - 1));
-        let disk = cluster.stop(1);
-        assert_eq!(disk.len(), 1, "the promise: {disk:?}");
+        assert_eq!(cluster.sent.len(), 2 * (usize::from(node_count) - 1));
+        let records = cluster.stop(1);
+        assert_eq!(records.len(), 1, "the promise: {records:?}");
     }
 }
 
-/// Proposes 24 commands of 1 MB at a leader whose links need `millis` for each. Returns how often
+/// Proposes 24 commands of 1 MB at a leader whose links need `millis_per_command` for each. Returns how often
 /// they were sent to each of the two other nodes.
-fn copies_sent_over_slow_links(millis: u64) -> f64 {
+fn copies_sent_over_slow_links(millis_per_command: u64) -> f64 {
     const COMMAND_BYTES: usize = 1_000_000;
     let mut cluster = Cluster::new(3, Options::default());
     cluster.run(Duration::from_secs(1));
     let leader = cluster.leaders()[0];
     for (from, to) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
-        cluster.slow_down(from, to, millis);
+        cluster.slow_down(from, to, millis_per_command);
     }
     cluster.sent.clear();
-    for number in 0..24 {
-        let (token, commands) = (None, Commands::one(&vec![number; COMMAND_BYTES]));
+    for fill_byte in 0..24 {
+        let (token, commands) = (None, Commands::one(&vec![fill_byte; COMMAND_BYTES]));
         cluster.ask(leader, Request::Propose { token, commands });
     }
-    let last = cluster.status(leader).last;
+    let last_slot = cluster.status(leader).last;
     // Allow ten times the expected transfer time.
     for _ in 0..240 {
-        if (1..=3).all(|node| cluster.status(node).told == last) {
+        if (1..=3).all(|node| cluster.status(node).told == last_slot) {
             let sent = cluster.sent.iter();
-            let bytes: usize = sent.map(|(_, _, message)| payload_bytes(message)).sum();
-            return bytes as f64 / (2 * 24 * COMMAND_BYTES) as f64;
+            let sent_bytes: usize = sent.map(|(_, _, message)| payload_bytes(message)).sum();
+            return sent_bytes as f64 / (2 * 24 * COMMAND_BYTES) as f64;
         }
-        cluster.run(Duration::from_millis(millis));
+        cluster.run(Duration::from_millis(millis_per_command));
     }
     panic!("24 commands did not get through in the time of 240");
 }
@@ -118,11 +118,11 @@ fn copies_sent_over_slow_links(millis: u64) -> f64 {
 /// Data in flight is not resent. Otherwise a slow link would get slower until nothing arrives.
 #[test]
 fn large_commands_cross_slow_links_about_once() {
-    for millis in [10, 100, 1_000] {
-        let copies = copies_sent_over_slow_links(millis);
+    for millis_per_command in [10, 100, 1_000] {
+        let copies = copies_sent_over_slow_links(millis_per_command);
         assert!(
             copies < 1.5,
-            "{millis} ms a command: each was sent {copies} times"
+            "{millis_per_command} ms a command: each was sent {copies} times"
         );
     }
 }
@@ -158,14 +158,14 @@ fn batches_cross_saturated_links_about_once() {
             cluster.run(Duration::from_secs(1));
         }
         cluster.run(Duration::from_secs(30));
-        let last = cluster.status(leader).last;
-        assert!((1..=3).all(|node| cluster.status(node).told == last));
-        let bytes: usize = cluster
+        let last_slot = cluster.status(leader).last;
+        assert!((1..=3).all(|node| cluster.status(node).told == last_slot));
+        let sent_bytes: usize = cluster
             .sent
             .iter()
             .map(|(_, _, message)| payload_bytes(message))
             .sum();
-        let copies = bytes as f64 / (2 * BATCHES * COMMANDS_PER_BATCH * COMMAND_BYTES) as f64;
+        let copies = sent_bytes as f64 / (2 * BATCHES * COMMANDS_PER_BATCH * COMMAND_BYTES) as f64;
         assert!(copies < 1.1, "{nanos_per_byte:?}: {copies} copies");
     }
 }

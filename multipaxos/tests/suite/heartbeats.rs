@@ -6,14 +6,14 @@ use multipaxos::{Message, Options, Timer};
 use std::time::Duration;
 
 /// Counts the heartbeats that a leader sends to one follower in `rounds` rounds, while its disk has
-/// not finished writing a command of `bytes`.
-fn heartbeats_during_a_write(bytes: usize, rounds: usize) -> usize {
+/// not finished writing a command of `command_bytes`.
+fn heartbeats_during_a_write(command_bytes: usize, rounds: usize) -> usize {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.run(Duration::from_secs(1));
     let leader = cluster.leaders()[0];
     let follower = leader % 3 + 1;
     cluster.syncs_immediately = false;
-    cluster.propose(leader, &"x".repeat(bytes));
+    cluster.propose(leader, &"x".repeat(command_bytes));
     cluster.network.clear();
     for _ in 0..rounds {
         cluster.expire(leader, Timer::Heartbeat);
@@ -50,8 +50,8 @@ fn large_promises_on_slow_links_elect_a_leader() {
         let followers = || (1..=node_count).filter(|node| *node != leader);
         for from in followers() {
             for to in followers().filter(|to| *to != from) {
-                let per_byte = Duration::from_nanos(2_000 + 300 * u64::from(from));
-                cluster.limit_bandwidth((from, to), per_byte, payload_bytes);
+                let delay_per_byte = Duration::from_nanos(2_000 + 300 * u64::from(from));
+                cluster.limit_bandwidth((from, to), delay_per_byte, payload_bytes);
             }
         }
         // The followers accept the command, and never learn that it is chosen.

@@ -11,15 +11,15 @@ use std::time::Duration;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 
-/// Node 1 leads. The nodes in `lagging` missed two hundred commands, and take seconds to catch up
+/// Node 1 leads. The nodes in `lagging_nodes` missed two hundred commands, and take seconds to catch up
 /// over slow links.
-fn cluster_with_lagging_nodes(count: u16, lagging: &[u16]) -> Cluster {
+fn cluster_with_lagging_nodes(node_count: u16, lagging_nodes: &[u16]) -> Cluster {
     let options = Options {
         alpha: 8,
         append_bytes_max: 10_000,
         ..Options::default()
     };
-    let mut cluster = Cluster::new(count, options);
+    let mut cluster = Cluster::new(node_count, options);
     cluster.run(500 * MILLISECOND);
     if cluster.leaders() != [1] {
         let (token, to) = (Token(8), Some(NodeId(1)));
@@ -27,18 +27,21 @@ fn cluster_with_lagging_nodes(count: u16, lagging: &[u16]) -> Cluster {
         cluster.run(200 * MILLISECOND);
     }
     assert_eq!(cluster.leaders(), [1]);
-    let disks: Vec<_> = lagging.iter().map(|node| cluster.stop(*node)).collect();
+    let disks: Vec<_> = lagging_nodes
+        .iter()
+        .map(|node| cluster.stop(*node))
+        .collect();
     let command = "x".repeat(5_000);
     for _ in 0..200 {
         cluster.propose(1, &command);
         cluster.run(5 * MILLISECOND);
     }
-    for (node, disk) in lagging.iter().zip(disks) {
-        (1..=count).for_each(|from| cluster.slow_down(from, *node, 5_000));
+    for (node, disk) in lagging_nodes.iter().zip(disks) {
+        (1..=node_count).for_each(|from| cluster.slow_down(from, *node, 5_000));
         cluster.start(*node, disk);
     }
     cluster.run(200 * MILLISECOND);
-    for node in lagging {
+    for node in lagging_nodes {
         let (node_chosen, chosen) = (cluster.status(*node).chosen, cluster.status(1).chosen);
         assert!(
             node_chosen.0 + 100 < chosen.0,
@@ -64,11 +67,11 @@ fn transfer_targets(cluster: &Cluster, sent_before: usize) -> Vec<u16> {
 }
 
 fn rejections(cluster: &Cluster) -> Vec<Reason> {
-    let rejected = cluster.events(1).filter_map(|event| match event {
+    let reasons = cluster.events(1).filter_map(|event| match event {
         Event::Rejected { reason, .. } => Some(reason.clone()),
         _ => None,
     });
-    rejected.collect()
+    reasons.collect()
 }
 
 #[test]
@@ -143,8 +146,8 @@ fn a_small_gap_is_not_filled_with_a_snapshot() {
 #[test]
 fn a_lagging_peer_is_not_reported_as_caught_up() {
     let cluster = cluster_with_lagging_nodes(3, &[3]);
-    let matched = |node| cluster.peer_view(1, node).expect("a peer").matched;
+    let matched_index = |node| cluster.peer_view(1, node).expect("a peer").matched;
     let chosen = cluster.status(1).chosen;
-    assert_eq!(matched(2), chosen);
-    assert!(matched(3).0 + 100 < chosen.0, "{}", matched(3));
+    assert_eq!(matched_index(2), chosen);
+    assert!(matched_index(3).0 + 100 < chosen.0, "{}", matched_index(3));
 }

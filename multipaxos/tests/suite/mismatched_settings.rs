@@ -17,12 +17,12 @@ fn phase2_quorum_of_one() -> Options {
 }
 
 /// Asserts that both nodes delivered the same entries.
-fn assert_agreement(cluster: &Cluster, first: u16, other: u16) {
-    let committed = cluster.committed(first);
-    for (slot, command) in cluster.committed(other) {
+fn assert_agreement(cluster: &Cluster, first_node: u16, second_node: u16) {
+    let committed = cluster.committed(first_node);
+    for (slot, command) in cluster.committed(second_node) {
         let entry_in_slot = committed.iter().find(|(index, _)| *index == slot);
         assert!(
-            entry_in_slot.is_none_or(|(_, existing)| *existing == command),
+            entry_in_slot.is_none_or(|(_, existing_command)| *existing_command == command),
             "another command in slot {slot}"
         );
     }
@@ -35,8 +35,8 @@ fn a_node_with_other_quorum_sizes_does_not_lead() {
     let mut cluster = Cluster::new(3, phase2_quorum_of_one());
     cluster.run(SECOND);
     let leader = cluster.leaders()[0];
-    let others: Vec<u16> = (1..=3).filter(|node| *node != leader).collect();
-    others.iter().for_each(|node| cluster.cut(leader, *node));
+    let followers: Vec<u16> = (1..=3).filter(|node| *node != leader).collect();
+    followers.iter().for_each(|node| cluster.cut(leader, *node));
     cluster.propose(leader, "acknowledged");
     let committed = cluster.committed(leader);
     assert_eq!(
@@ -44,25 +44,25 @@ fn a_node_with_other_quorum_sizes_does_not_lead() {
         Some(Some("acknowledged"))
     );
 
-    let disk = cluster.stop(others[0]);
-    cluster.start_with(others[0], disk, &Options::default());
+    let records = cluster.stop(followers[0]);
+    cluster.start_with(followers[0], records, &Options::default());
     cluster.run(2 * SECOND);
     for node in cluster.leaders() {
         cluster.propose(node, "another");
     }
     cluster.run(SECOND);
-    for node in &others {
+    for node in &followers {
         assert_agreement(&cluster, leader, *node);
     }
     assert!(cluster.leaders().is_empty());
 
     // With the same sizes as the others, it participates again.
-    let disk = cluster.stop(others[0]);
-    cluster.start(others[0], disk);
+    let records = cluster.stop(followers[0]);
+    cluster.start(followers[0], records);
     cluster.heal();
     cluster.run(2 * SECOND);
     assert_eq!(cluster.leaders().len(), 1);
-    assert_eq!(cluster.committed(others[0]), cluster.committed(leader));
+    assert_eq!(cluster.committed(followers[0]), cluster.committed(leader));
 }
 
 #[test]
@@ -70,28 +70,35 @@ fn a_node_with_another_alpha_follows_no_leader() {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.run(SECOND);
     let leader = cluster.leaders()[0];
-    let other = if leader == 1 { 2 } else { 1 };
-    let disk = cluster.stop(other);
+    let mismatched_node = if leader == 1 { 2 } else { 1 };
+    let records = cluster.stop(mismatched_node);
     let options = Options {
         alpha: 64,
         ..Options::default()
     };
-    cluster.start_with(other, disk, &options);
+    cluster.start_with(mismatched_node, records, &options);
     cluster.run(SECOND);
     cluster.propose(leader, "x");
     cluster.run(SECOND);
-    assert!(!cluster.status(other).connected);
-    assert!(cluster.status(other).chosen < cluster.status(leader).chosen);
+    assert!(!cluster.status(mismatched_node).connected);
+    assert!(cluster.status(mismatched_node).chosen < cluster.status(leader).chosen);
     assert_eq!(cluster.leaders(), [leader]);
     let warns_about = |node: u16, peer: u16| {
         let warning = cluster.warning(node).unwrap_or_default();
         warning.contains("`alpha`") && warning.contains(&format!("node {peer}"))
     };
-    assert!(warns_about(leader, other), "{:?}", cluster.warning(leader));
-    assert!(warns_about(other, 1 + u16::from(other == 1)));
+    assert!(
+        warns_about(leader, mismatched_node),
+        "{:?}",
+        cluster.warning(leader)
+    );
+    assert!(warns_about(
+        mismatched_node,
+        1 + u16::from(mismatched_node == 1)
+    ));
 
-    let disk = cluster.stop(other);
-    cluster.start(other, disk);
+    let records = cluster.stop(mismatched_node);
+    cluster.start(mismatched_node, records);
     cluster.run(SECOND);
     assert_eq!((1..=3).find_map(|node| cluster.warning(node)), None);
 }
@@ -101,13 +108,13 @@ fn a_node_with_another_alpha_follows_no_leader() {
 fn explicit_majority_sizes_match_the_default() {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.run(SECOND);
-    let disk = cluster.stop(1);
+    let records = cluster.stop(1);
     let options = Options {
         phase1: Some(2),
         phase2: Some(2),
         ..Options::default()
     };
-    cluster.start_with(1, disk, &options);
+    cluster.start_with(1, records, &options);
     cluster.run(SECOND);
     assert!(cluster.status(1).connected);
     let leader = cluster.leaders()[0];

@@ -88,7 +88,7 @@ fn two_leaders_agree() {
 
 /// Nodes 2 and 3 have blank disks, while the membership that all three know refers to the lost
 /// ones. Nodes 1 and 2 are asked to lead.
-fn explore_with_two_blank_disks(disk: fn(DiskId) -> OwnDisk) -> Exploration {
+fn explore_with_two_blank_disks(make_disk: fn(DiskId) -> OwnDisk) -> Exploration {
     let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes are a cluster");
     let bounds = Bounds {
         crashes: 1,
@@ -103,8 +103,8 @@ fn explore_with_two_blank_disks(disk: fn(DiskId) -> OwnDisk) -> Exploration {
     }
     let has_sent = |state: &State<MultiPaxos>| state.network().any(|sent| sent.from == NodeId(1));
     world
-        .own_disk(NodeId(2), disk(DiskId(2)))
-        .own_disk(NodeId(3), disk(DiskId(3)))
+        .own_disk(NodeId(2), make_disk(DiskId(2)))
+        .own_disk(NodeId(3), make_disk(DiskId(3)))
         .remember(|event| matches!(event, Event::Committed(_)))
         .always("nothing is chosen", |state| state.told().next().is_none())
         .sometimes("node 1 asks for promises", has_sent)

@@ -27,14 +27,14 @@ fn ballot(round: u64, node: u16) -> Ballot {
     }
 }
 
-/// Commands from slot `first` on, first proposed under `ballot`.
-fn command_run(first: u64, ballot: Ballot, commands: &[&str]) -> Run {
+/// Commands from slot `first_slot` on, first proposed under `ballot`.
+fn command_run(first_slot: u64, ballot: Ballot, commands: &[&str]) -> Run {
     let mut batch = Commands::default();
     commands
         .iter()
         .for_each(|command| batch.push(command.as_bytes()));
     batch.place(Place {
-        first: Index(first),
+        first: Index(first_slot),
         epoch: ballot.into(),
         ..Place::default()
     })
@@ -48,10 +48,10 @@ fn campaign_request(node: u16) -> Request {
 }
 
 fn promise(ballot: Ballot, after: u64, accepted: Vec<(Ballot, Run)>) -> Message {
-    let last = accepted.last().map_or(Index(after), |(_, run)| run.last());
+    let last_slot = accepted.last().map_or(Index(after), |(_, run)| run.last());
     let page = Page {
         after: Index(after),
-        through: last,
+        through: last_slot,
         last: true,
         chosen: Index::ZERO,
         accepted,
@@ -115,12 +115,12 @@ fn a_stable_leader_prepares_once() {
         cluster.propose(1, command);
         cluster.run(Duration::from_millis(10));
     }
-    let count = |predicate: fn(&Message) -> bool| {
+    let count_sent = |predicate: fn(&Message) -> bool| {
         cluster.sent.iter().filter(|(_, _, m)| predicate(m)).count()
     };
-    assert_eq!(count(|m| matches!(m, Message::Prepare { .. })), 2);
-    assert_eq!(count(|m| matches!(m, Message::Accept { .. })), 6);
-    assert_eq!(count(|m| matches!(m, Message::Accepted { .. })), 6);
+    assert_eq!(count_sent(|m| matches!(m, Message::Prepare { .. })), 2);
+    assert_eq!(count_sent(|m| matches!(m, Message::Accept { .. })), 6);
+    assert_eq!(count_sent(|m| matches!(m, Message::Accepted { .. })), 6);
     assert_eq!(cluster.committed(3).len(), 3);
 }
 
@@ -157,17 +157,17 @@ fn a_hole_is_filled_with_a_no_op() {
 fn an_old_leader_drops_its_value_in_a_filled_hole() {
     let old_ballot = ballot(1, 1);
     let mut cluster = Cluster::new(3, without_elections());
-    let promised = Record::Promised { ballot: old_ballot };
-    let accepted = |run| Record::Accepted {
+    let promise_record = Record::Promised { ballot: old_ballot };
+    let accepted_record = |run| Record::Accepted {
         ballot: old_ballot,
         run,
     };
     cluster.stop(1);
-    let disk = vec![
-        promised,
-        accepted(command_run(1, old_ballot, &["x", "B", "z"])),
+    let records = vec![
+        promise_record,
+        accepted_record(command_run(1, old_ballot, &["x", "B", "z"])),
     ];
-    cluster.start(1, disk);
+    cluster.start(1, records);
     cluster.receive(
         1,
         2,
@@ -197,12 +197,12 @@ fn a_promise_counts_only_when_all_its_pages_have_come() {
     let mut cluster = Cluster::new(3, without_elections());
     let old_ballot = ballot(1, 1);
     let own_ballot = start_campaign(&mut cluster);
-    let page = |after, through, last, commands: &[&str]| Message::Promise {
+    let page = |after, through, is_last, commands: &[&str]| Message::Promise {
         ballot: own_ballot,
         page: Box::new(Page {
             after: Index(after),
             through: Index(through),
-            last,
+            last: is_last,
             chosen: Index::ZERO,
             accepted: vec![(old_ballot, command_run(after + 1, old_ballot, commands))],
         }),
@@ -262,13 +262,13 @@ fn each_slot_takes_the_value_of_its_own_highest_ballot() {
     };
     let mut cluster = Cluster::new(3, options);
     let own_ballot = start_campaign(&mut cluster);
-    let first = vec![
+    let accepted_at_node_1 = vec![
         (ballot_1, command_run(1, ballot_1, &["X"])),
         (ballot_3, command_run(2, ballot_3, &["Z"])),
     ];
-    let second = vec![(ballot_2, command_run(1, ballot_2, &["Y"]))];
-    cluster.receive(1, 2, promise(own_ballot, 0, first));
-    cluster.receive(3, 2, promise(own_ballot, 0, second));
+    let accepted_at_node_3 = vec![(ballot_2, command_run(1, ballot_2, &["Y"]))];
+    cluster.receive(1, 2, promise(own_ballot, 0, accepted_at_node_1));
+    cluster.receive(3, 2, promise(own_ballot, 0, accepted_at_node_3));
     let slots = proposed_slots(&cluster, 2, 3, own_ballot);
     let commands: Vec<_> = slots
         .iter()
@@ -312,11 +312,11 @@ fn a_trimmed_acceptor_sends_its_snapshot() {
         |event: &Event| matches!(event, Event::SendSnapshot { to: NodeId(2), .. });
     assert!(cluster.events(3).any(is_send_snapshot));
     assert_eq!(cluster.status(2).role, Role::Candidate);
-    let received = Request::SnapshotReceived {
+    let received_request = Request::SnapshotReceived {
         from: NodeId(3),
         manifest: Box::new(manifest(2, old_ballot)),
     };
-    cluster.ask(2, received);
+    cluster.ask(2, received_request);
     cluster.run(Duration::from_millis(100));
     assert_eq!(cluster.status(2).role, Role::Leader);
     assert!(proposed_slots(&cluster, 2, 3, own_ballot).is_empty());
@@ -379,12 +379,12 @@ fn a_replica_fetches_exactly_its_missing_entries() {
     );
     assert_eq!(cluster.committed(2).len(), 1);
     cluster.run(Duration::from_millis(70));
-    let gap = Message::Fetch {
+    let gap_fetch = Message::Fetch {
         after: Index(1),
         through: Index(4),
     };
     assert!(
-        messages_from(&cluster, 2).contains(&&gap),
+        messages_from(&cluster, 2).contains(&&gap_fetch),
         "{:?}",
         messages_from(&cluster, 2)
     );
@@ -440,26 +440,34 @@ fn a_preempted_leader_serves_no_read() {
 #[test]
 fn an_acceptor_never_accepts_below_its_promise() {
     let mut cluster = Cluster::new(3, without_elections());
-    let (low, high) = (ballot(1, 1), ballot(2, 3));
+    let (low_ballot, high_ballot) = (ballot(1, 1), ballot(2, 3));
     let after = Index::ZERO;
     cluster.receive(
         3,
         2,
         Message::Prepare {
-            ballot: high,
+            ballot: high_ballot,
             after,
             released: Ballot::default(),
         },
     );
-    cluster.receive(1, 2, accept(low, command_run(1, low, &["x"]), 1));
-    let rejected = Message::Reject {
-        ballot: low,
-        promised: high,
+    cluster.receive(
+        1,
+        2,
+        accept(low_ballot, command_run(1, low_ballot, &["x"]), 1),
+    );
+    let rejection = Message::Reject {
+        ballot: low_ballot,
+        promised: high_ballot,
     };
-    assert!(messages_from(&cluster, 2).contains(&&rejected));
+    assert!(messages_from(&cluster, 2).contains(&&rejection));
     assert!(cluster.committed(2).is_empty());
     // The acceptor also rejects a proposal under a ballot that does not belong to the sender.
-    cluster.receive(1, 2, accept(high, command_run(1, high, &["x"]), 1));
+    cluster.receive(
+        1,
+        2,
+        accept(high_ballot, command_run(1, high_ballot, &["x"]), 1),
+    );
     assert!(cluster.committed(2).is_empty());
 }
 

@@ -11,8 +11,8 @@ use consensus_core::{
 use multipaxos::{MultiPaxos, Options, Role};
 
 /// Whether the remaining nodes follow one of them, which knows its whole log as chosen.
-fn survivors_have_leader(state: &State<MultiPaxos>, lost: Option<NodeId>) -> bool {
-    let survivors = state.nodes().filter(|(id, _)| Some(*id) != lost);
+fn survivors_have_leader(state: &State<MultiPaxos>, lost_node: Option<NodeId>) -> bool {
+    let survivors = state.nodes().filter(|(id, _)| Some(*id) != lost_node);
     let survivors: Vec<_> = survivors
         .map(|(id, replica)| (id, replica.protocol().status()))
         .collect();
@@ -29,9 +29,9 @@ fn all_are_quiescent(state: &State<MultiPaxos>) -> bool {
     state.nodes().all(|(_, node)| node.protocol().is_resting())
 }
 
-/// Explores from the state in which `precondition` holds and node 1 leads, with up to `reports`
+/// Explores from the state in which `precondition` holds and node 1 leads, with up to `reports_max`
 /// reports of an unreachable node.
-fn explore(precondition: fn(&State<MultiPaxos>) -> bool, reports: u8) -> Exploration {
+fn explore(precondition: fn(&State<MultiPaxos>) -> bool, reports_max: u8) -> Exploration {
     let members = Members::new([1, 2, 3].map(NodeId)).expect("distinct nodes");
     let bounds = Bounds {
         alarms: 1,
@@ -47,10 +47,10 @@ fn explore(precondition: fn(&State<MultiPaxos>) -> bool, reports: u8) -> Explora
         .ask(NodeId(1), propose)
         .prepare(|node| node.may_rest(0))
         .begin_when(precondition)
-        .reports(reports)
+        .reports(reports_max)
         .remember(|event| matches!(event, Event::Committed(run) if run.iter().any(|command| command == b"x")))
-        .after_loss("who lost its leader can elect", |state, lost| {
-            survivors_have_leader(state, Some(lost))
+        .after_loss("who lost its leader can elect", |state, lost_node| {
+            survivors_have_leader(state, Some(lost_node))
         })
         .sometimes("everybody rests", all_are_quiescent)
         .sometimes("x is chosen", |state| state.told().next().is_some())

@@ -47,23 +47,23 @@ fn learn(cluster: &mut Cluster, known_chosen: u64, chosen: u64) {
         disk: NEW_DISK,
         ..member(3)
     };
-    let (mut added, mut promoted) = (members(&[1, 2]), members(&[1, 2]));
-    added.learners.push(new_member.clone());
-    promoted.voters.push(new_member);
+    let (mut with_learner, mut with_voter) = (members(&[1, 2]), members(&[1, 2]));
+    with_learner.learners.push(new_member.clone());
+    with_voter.voters.push(new_member);
     let changes = [
         (2, members(&[3])),
         (4, members(&[1, 2])),
-        (ADMISSION_SLOT, added),
-        (8, promoted),
+        (ADMISSION_SLOT, with_learner),
+        (8, with_voter),
     ];
-    let change = |slot| {
+    let membership_at = |slot| {
         changes
             .iter()
             .find(|(change_slot, _)| *change_slot == slot)
             .map(|(_, membership)| membership.clone())
     };
     let runs = (known_chosen + 1..=chosen)
-        .map(|slot| entry(slot, change(slot)))
+        .map(|slot| entry(slot, membership_at(slot)))
         .collect();
     let chosen = Index(chosen);
     cluster.receive(1, 3, Message::Learn { runs, chosen });
@@ -108,12 +108,15 @@ fn a_disk_campaigns_only_if_the_membership_lists_it_as_a_voter() {
             matches!(message, Message::Prepare { .. })
         })
     };
-    let by_chosen = |disk| [1, 7, 9].map(|chosen| campaigns(disk, chosen));
+    let campaigns_by_chosen = |disk| [1, 7, 9].map(|chosen| campaigns(disk, chosen));
     assert_eq!(
-        by_chosen(OwnDisk::replacement(NEW_DISK)),
+        campaigns_by_chosen(OwnDisk::replacement(NEW_DISK)),
         [false, false, true]
     );
-    assert_eq!(by_chosen(OwnDisk::initial(DiskId(1))), [true, false, false]);
+    assert_eq!(
+        campaigns_by_chosen(OwnDisk::initial(DiskId(1))),
+        [true, false, false]
+    );
 }
 
 #[test]
@@ -189,14 +192,14 @@ fn a_new_disk_responds_only_to_a_leader_that_knows_its_admission() {
 #[test]
 fn a_new_disk_does_not_forget_its_admission_in_a_crash() {
     let mut cluster = isolated_node_3(OwnDisk::replacement(NEW_DISK), ADMISSION_SLOT - 1);
-    let version = cluster.protocol(3).rosters_version();
+    let version_before = cluster.protocol(3).rosters_version();
     assert_eq!(cluster.protocol(3).rosters()[0].standing, Standing::Joining);
     learn(&mut cluster, ADMISSION_SLOT - 1, ADMISSION_SLOT);
     assert_eq!(
         cluster.protocol(3).rosters()[0].standing,
         Standing::Added(Index(ADMISSION_SLOT))
     );
-    assert_ne!(cluster.protocol(3).rosters_version(), version);
+    assert_ne!(cluster.protocol(3).rosters_version(), version_before);
     let through = Index(ADMISSION_SLOT);
     assert_eq!(cluster.stop(3).last(), Some(&Record::Chosen { through }));
 }
@@ -247,11 +250,11 @@ fn a_new_node_catches_up_after_all_initial_members_were_replaced() {
     };
     cluster.start(2, Vec::new());
     change(&mut cluster, 1, vec![MemberChange::AddLearner(member(2))]);
-    let replace = vec![
+    let replace_node_1 = vec![
         MemberChange::Promote(NodeId(2)),
         MemberChange::Remove(NodeId(1)),
     ];
-    change(&mut cluster, 1, replace);
+    change(&mut cluster, 1, replace_node_1);
     cluster.stop(1);
     cluster.start(3, Vec::new());
     change(&mut cluster, 2, vec![MemberChange::AddLearner(member(3))]);

@@ -18,9 +18,9 @@ fn small_alpha_options() -> Options {
     }
 }
 
-/// Nodes 1 to `count` with a leader.
-fn cluster_with_leader(count: u16, options: Options) -> (Cluster, u16) {
-    let mut cluster = Cluster::new(count, options);
+/// Nodes 1 to `node_count` with a leader.
+fn cluster_with_leader(node_count: u16, options: Options) -> (Cluster, u16) {
+    let mut cluster = Cluster::new(node_count, options);
     cluster.run(SECOND);
     let leader = cluster.leaders()[0];
     (cluster, leader)
@@ -40,11 +40,11 @@ fn voters(cluster: &Cluster, node: u16) -> Vec<u16> {
 
 fn rejections(cluster: &Cluster, node: u16) -> Vec<Reason> {
     let events = cluster.events(node);
-    let rejected = events.filter_map(|event| match event {
+    let reasons = events.filter_map(|event| match event {
         Event::Rejected { token, reason } if *token == Some(Token(7)) => Some(reason.clone()),
         _ => None,
     });
-    rejected.collect()
+    reasons.collect()
 }
 
 fn committed_commands(cluster: &Cluster, node: u16) -> Vec<String> {
@@ -53,8 +53,8 @@ fn committed_commands(cluster: &Cluster, node: u16) -> Vec<String> {
 }
 
 /// Some node other than `node`.
-fn other_node(count: u16, node: u16) -> u16 {
-    (1..=count)
+fn other_node(node_count: u16, node: u16) -> u16 {
+    (1..=node_count)
         .find(|other| *other != node)
         .expect("more than one")
 }
@@ -169,11 +169,11 @@ fn a_late_response_of_a_learner_counts_if_its_current_disk_sent_it() {
         chosen,
     };
     let ballot = cluster.status(leader).promised;
-    let higher = Ballot {
+    let higher_ballot = Ballot {
         round: ballot.round + 1,
         ..ballot
     };
-    cluster.receive(4, leader, delayed_response(higher, chosen_before));
+    cluster.receive(4, leader, delayed_response(higher_ballot, chosen_before));
     cluster.run(SECOND / 5);
     assert_eq!(cluster.status(leader).promised, ballot, "of another disk");
 
@@ -193,15 +193,15 @@ fn the_progress_of_a_lost_disk_does_not_count_for_the_new_one() {
     let (mut cluster, leader) = cluster_with_leader(5, small_alpha_options());
     (0..50).for_each(|_| cluster.propose(leader, "x"));
     cluster.run(SECOND / 2);
-    let others: Vec<_> = (1..=5).filter(|node| *node != leader).collect();
-    let (lagging, lost) = (others[0], others[1]);
-    cluster.stop(lost);
-    for node in (1..=5).filter(|node| *node != lagging) {
-        cluster.cut(lagging, node);
+    let followers: Vec<_> = (1..=5).filter(|node| *node != leader).collect();
+    let (lagging_node, lost_node) = (followers[0], followers[1]);
+    cluster.stop(lost_node);
+    for node in (1..=5).filter(|node| *node != lagging_node) {
+        cluster.cut(lagging_node, node);
     }
     for member_change in [
-        MemberChange::Remove(NodeId(lost)),
-        MemberChange::AddLearner(member(lost)),
+        MemberChange::Remove(NodeId(lost_node)),
+        MemberChange::AddLearner(member(lost_node)),
     ] {
         cluster.ask(leader, change_request(vec![member_change]));
         cluster.run(SECOND / 2);
@@ -211,19 +211,21 @@ fn the_progress_of_a_lost_disk_does_not_count_for_the_new_one() {
     cluster.run(SECOND);
     let transfer_request = Request::TransferLeadership {
         token: Token(8),
-        to: Some(NodeId(lagging)),
+        to: Some(NodeId(lagging_node)),
     };
-    cluster.ask(lagging, transfer_request);
+    cluster.ask(lagging_node, transfer_request);
     cluster.run(SECOND / 10);
-    assert_eq!(cluster.leaders(), [lagging]);
+    assert_eq!(cluster.leaders(), [lagging_node]);
 
-    respond_to_heartbeat(&mut cluster, lost, lagging, Index::ZERO);
+    respond_to_heartbeat(&mut cluster, lost_node, lagging_node, Index::ZERO);
     cluster.ask(
-        lagging,
-        change_request(vec![MemberChange::Promote(NodeId(lost))]),
+        lagging_node,
+        change_request(vec![MemberChange::Promote(NodeId(lost_node))]),
     );
-    let too_far_behind = Reason::TooFarBehind { node: NodeId(lost) };
-    assert_eq!(rejections(&cluster, lagging), [too_far_behind]);
+    let too_far_behind = Reason::TooFarBehind {
+        node: NodeId(lost_node),
+    };
+    assert_eq!(rejections(&cluster, lagging_node), [too_far_behind]);
 }
 
 /// Slot numbers continue across a change, and members keep their contexts.
@@ -372,13 +374,13 @@ fn a_whole_group_may_be_replaced_in_one_step() {
 #[test]
 fn a_change_is_rejected_if_another_is_pending_or_it_is_invalid() {
     let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
-    let other = other_node(3, leader);
+    let follower = other_node(3, leader);
     cluster.ask(
-        other,
+        follower,
         change_request(vec![MemberChange::Remove(NodeId(leader))]),
     );
     let hint = Some(NodeId(leader));
-    assert_eq!(rejections(&cluster, other), [Reason::NotLeader { hint }]);
+    assert_eq!(rejections(&cluster, follower), [Reason::NotLeader { hint }]);
 
     let add_absent_node = MemberChange::AddLearner(member(9));
     cluster.ask(leader, change_request(vec![add_absent_node]));
@@ -443,10 +445,10 @@ fn fewer_than_alpha_slots_are_in_flight() {
 #[test]
 fn a_snapshot_carries_the_current_and_the_pending_memberships() {
     let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
-    let lagging = other_node(3, leader);
-    let third = 6 - leader - lagging;
-    cluster.cut(leader, lagging);
-    cluster.cut(third, lagging);
+    let lagging_node = other_node(3, leader);
+    let third_node = 6 - leader - lagging_node;
+    cluster.cut(leader, lagging_node);
+    cluster.cut(third_node, lagging_node);
     cluster.propose(leader, "x");
     cluster.run(SECOND / 50);
     cluster.ask(
@@ -456,37 +458,37 @@ fn a_snapshot_carries_the_current_and_the_pending_memberships() {
     cluster.run(SECOND / 5);
     // A snapshot at the entry itself: the three initial members still decide, and the learner is
     // pending.
-    let entry = cluster.status(leader).members_entry;
+    let membership_index = cluster.status(leader).members_entry;
     let manifest = Manifest {
         id: SnapshotId(1),
-        index: entry,
+        index: membership_index,
         epoch: cluster.status(leader).promised.into(),
         members: members(&[]),
         coming: Vec::new(),
         size: 0,
     };
     cluster.ask(leader, Request::SnapshotTaken(Box::new(manifest)));
-    let disk = cluster.stop(leader);
-    let stored = disk.iter().rev().find_map(|record| match record {
+    let records = cluster.stop(leader);
+    let stored_manifest = records.iter().rev().find_map(|record| match record {
         multipaxos::Record::Snapshot { manifest } => Some(manifest.clone()),
         _ => None,
     });
-    let manifest = stored.expect("it was kept");
+    let manifest = stored_manifest.expect("it was kept");
     assert!(manifest.members.learners.is_empty());
-    let (change_slot, upcoming) = &manifest.coming[0];
+    let (change_slot, upcoming_members) = &manifest.coming[0];
     assert_eq!(
-        (*change_slot, upcoming.learners[0].node),
-        (entry, NodeId(4))
+        (*change_slot, upcoming_members.learners[0].node),
+        (membership_index, NodeId(4))
     );
 
     let from = NodeId(leader);
-    let received = Request::SnapshotReceived { from, manifest };
-    cluster.ask(lagging, received);
-    assert_eq!(cluster.status(lagging).members_entry, entry);
-    let disk = cluster.stop(lagging);
-    cluster.start(lagging, disk);
-    assert_eq!(cluster.status(lagging).members_entry, entry);
-    assert_eq!(voters(&cluster, lagging), [1, 2, 3]);
+    let received_request = Request::SnapshotReceived { from, manifest };
+    cluster.ask(lagging_node, received_request);
+    assert_eq!(cluster.status(lagging_node).members_entry, membership_index);
+    let records = cluster.stop(lagging_node);
+    cluster.start(lagging_node, records);
+    assert_eq!(cluster.status(lagging_node).members_entry, membership_index);
+    assert_eq!(voters(&cluster, lagging_node), [1, 2, 3]);
 }
 
 /// The leader dies between the entry and the slot where it takes effect. The next leader finds the
@@ -522,16 +524,16 @@ fn the_next_leader_finishes_a_change() {
 #[test]
 fn a_removal_is_done_once_the_others_have_the_earlier_entries() {
     let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
-    let lagging = other_node(3, leader);
-    let leaving = 6 - leader - lagging;
-    cluster.slow_down(leader, lagging, 20_000);
+    let lagging_node = other_node(3, leader);
+    let leaving_node = 6 - leader - lagging_node;
+    cluster.slow_down(leader, lagging_node, 20_000);
     for _ in 0..5 {
         cluster.propose(leader, &"x".repeat(5_000));
         cluster.run(SECOND / 200);
     }
     cluster.ask(
         leader,
-        change_request(vec![MemberChange::Remove(NodeId(leaving))]),
+        change_request(vec![MemberChange::Remove(NodeId(leaving_node))]),
     );
     let is_done = |cluster: &Cluster| {
         cluster.events(leader).any(|event| match event {
@@ -547,10 +549,13 @@ fn a_removal_is_done_once_the_others_have_the_earlier_entries() {
         rounds += 1;
         cluster.run(SECOND / 1_000);
     }
-    let Index(entry) = cluster.status(leader).members_entry;
-    let last = Index(entry + small_alpha_options().alpha - 1);
-    let known_chosen = cluster.status(lagging).chosen;
-    assert!(known_chosen >= last, "it has {known_chosen} of {last}");
+    let Index(membership_slot) = cluster.status(leader).members_entry;
+    let last_slot = Index(membership_slot + small_alpha_options().alpha - 1);
+    let known_chosen = cluster.status(lagging_node).chosen;
+    assert!(
+        known_chosen >= last_slot,
+        "it has {known_chosen} of {last_slot}"
+    );
 }
 
 #[test]
@@ -564,10 +569,10 @@ fn no_change_begins_during_a_leadership_transfer() {
         leader,
         change_request(vec![MemberChange::AddLearner(member(4))]),
     );
-    let rejected = rejections(&cluster, leader);
+    let reasons = rejections(&cluster, leader);
     assert!(
-        matches!(rejected[..], [Reason::ChangePending { .. }]),
-        "{rejected:?}"
+        matches!(reasons[..], [Reason::ChangePending { .. }]),
+        "{reasons:?}"
     );
 }
 

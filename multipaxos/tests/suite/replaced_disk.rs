@@ -47,25 +47,28 @@ fn noop(slot: u64) -> Run {
 /// The former disk's promise to the leader does not bind the new disk.
 #[test]
 fn a_new_disk_is_asked_for_its_own_promise() {
-    let second = Duration::from_secs(1);
+    let one_second = Duration::from_secs(1);
     let mut cluster = Cluster::new(3, small_alpha_options());
-    cluster.run(second);
+    cluster.run(one_second);
     let leader = cluster.leaders()[0];
     // Its promise came first, and completed the quorum.
-    let replaced = if leader == 1 { 2 } else { 1 };
+    let replaced_node = if leader == 1 { 2 } else { 1 };
     let change = |cluster: &mut Cluster, changes: Vec<MemberChange>| {
         request_change(cluster, leader, changes);
-        cluster.run(second);
+        cluster.run(one_second);
     };
-    cluster.stop(replaced);
-    change(&mut cluster, vec![MemberChange::Remove(NodeId(replaced))]);
-    for node in [replaced, 4] {
+    cluster.stop(replaced_node);
+    change(
+        &mut cluster,
+        vec![MemberChange::Remove(NodeId(replaced_node))],
+    );
+    for node in [replaced_node, 4] {
         cluster.start(node, Vec::new());
     }
-    let additions = [replaced, 4].map(|node| MemberChange::AddLearner(member(node)));
+    let additions = [replaced_node, 4].map(|node| MemberChange::AddLearner(member(node)));
     change(&mut cluster, additions.to_vec());
     let sent_before = cluster.sent.len();
-    let promotions = [replaced, 4].map(|node| MemberChange::Promote(NodeId(node)));
+    let promotions = [replaced_node, 4].map(|node| MemberChange::Promote(NodeId(node)));
     change(&mut cluster, promotions.to_vec());
     assert_eq!(cluster.leaders(), [leader]);
     assert_eq!(cluster.status(leader).voters.len(), 4);
@@ -77,18 +80,18 @@ fn a_new_disk_is_asked_for_its_own_promise() {
         });
     let recipients: Vec<u16> = recipients.collect();
     assert!(
-        recipients.contains(&replaced) && recipients.contains(&4),
+        recipients.contains(&replaced_node) && recipients.contains(&4),
         "{recipients:?}"
     );
 }
 
 /// The membership changes that the leader at `node` rejected.
 fn rejections(cluster: &Cluster, node: u16) -> Vec<Reason> {
-    let rejected = cluster.events(node).filter_map(|event| match event {
+    let reasons = cluster.events(node).filter_map(|event| match event {
         Event::Rejected { token, reason } if *token == Some(Token(7)) => Some(reason.clone()),
         _ => None,
     });
-    rejected.collect()
+    reasons.collect()
 }
 
 /// Node 1 leads and has everything; node 2 lacks most of it; node 3 had everything, and its disk is lost.
@@ -105,7 +108,7 @@ fn a_blank_disk_returns_once_the_others_have_the_entries_of_the_lost_one() {
     cluster.run(200 * MILLISECOND);
     assert_eq!(cluster.leaders(), [1]);
 
-    let stale_disk = cluster.stop(2);
+    let stale_records = cluster.stop(2);
     let command = "x".repeat(5_000);
     for _ in 0..200 {
         cluster.propose(1, &command);
@@ -114,7 +117,7 @@ fn a_blank_disk_returns_once_the_others_have_the_entries_of_the_lost_one() {
     for node in [2, 3] {
         cluster.slow_down(1, node, 2_000);
     }
-    cluster.start(2, stale_disk);
+    cluster.start(2, stale_records);
     cluster.run(120 * MILLISECOND);
     cluster.stop(3);
 
@@ -141,13 +144,13 @@ fn a_blank_disk_returns_once_the_others_have_the_entries_of_the_lost_one() {
     for (slot, command) in cluster.committed(2).into_iter().chain(cluster.committed(3)) {
         let entry_in_slot = committed.iter().find(|(index, _)| *index == slot);
         assert!(
-            entry_in_slot.is_none_or(|(_, existing)| *existing == command),
+            entry_in_slot.is_none_or(|(_, existing_command)| *existing_command == command),
             "another command in slot {slot}"
         );
     }
-    let rejected = rejections(&cluster, 1);
+    let reasons = rejections(&cluster, 1);
     let too_far_behind = Reason::TooFarBehind { node: NodeId(2) };
-    assert!(rejected.contains(&too_far_behind), "{rejected:?}");
+    assert!(reasons.contains(&too_far_behind), "{reasons:?}");
 }
 
 /// A candidate was away while node 3 was removed, added with another disk, and promoted. It has the
@@ -279,7 +282,7 @@ fn a_lost_disk_is_replaced_while_another_initial_member_is_down() {
 /// again, and is blank; with node 5 they would be a quorum of the five.
 fn with_two_disks_lost() -> Cluster {
     let mut cluster = cluster_grown_to_five();
-    let stale_disk = cluster.stop(3);
+    let stale_records = cluster.stop(3);
     let command = "x".repeat(5_000);
     for _ in 0..200 {
         cluster.propose(1, &command);
@@ -288,7 +291,7 @@ fn with_two_disks_lost() -> Cluster {
     for from in [1, 2] {
         cluster.slow_down(from, 3, 10_000);
     }
-    cluster.start(3, stale_disk);
+    cluster.start(3, stale_records);
     cluster.run(200 * MILLISECOND);
     for node in [4, 5] {
         cluster.stop(node);
@@ -330,8 +333,8 @@ fn a_leader_that_starts_from_a_snapshot_admits_no_third_unsafe_voter() {
     let mut cluster = with_two_disks_lost();
     take_snapshot(&mut cluster, 1);
     cluster.stop(3);
-    let disk = cluster.stop(1);
-    cluster.start(1, disk);
+    let records = cluster.stop(1);
+    cluster.start(1, records);
     cluster.run(2_000 * MILLISECOND);
     make_leader(&mut cluster, 1);
     add_learner(&mut cluster, 1, 5);
@@ -371,7 +374,7 @@ fn a_leader_that_starts_from_a_snapshot_knows_who_has_voted_before() {
         cluster.stop(node);
         remove(&mut cluster, 1, node);
     }
-    let stale_disk = cluster.stop(4);
+    let stale_records = cluster.stop(4);
     for _ in 0..5 {
         cluster.propose(1, "acknowledged");
         cluster.run(5 * MILLISECOND);
@@ -384,22 +387,22 @@ fn a_leader_that_starts_from_a_snapshot_knows_who_has_voted_before() {
     remove(&mut cluster, 1, 3);
     cluster.stop(3);
     take_snapshot(&mut cluster, 1);
-    let disk = cluster.stop(1);
-    cluster.start(1, disk);
+    let records = cluster.stop(1);
+    cluster.start(1, records);
     cluster.run(2_000 * MILLISECOND);
     make_leader(&mut cluster, 1);
     assert_eq!(rejections(&cluster, 1), []);
 
     add_learner(&mut cluster, 1, 3);
     cluster.run(500 * MILLISECOND);
-    let rejected = rejections(&cluster, 1);
+    let reasons = rejections(&cluster, 1);
     for node in [1, 6] {
         cluster.stop(node);
     }
-    if rejected.is_empty() {
+    if reasons.is_empty() {
         cluster.start(3, Vec::new());
     }
-    cluster.start(4, stale_disk);
+    cluster.start(4, stale_records);
     cluster.run(2_000 * MILLISECOND);
     for leader in cluster.leaders() {
         cluster.propose(leader, "another");
@@ -409,11 +412,11 @@ fn a_leader_that_starts_from_a_snapshot_knows_who_has_voted_before() {
     for (slot, command) in cluster.committed(4) {
         let entry_in_slot = committed.iter().find(|(index, _)| *index == slot);
         assert!(
-            entry_in_slot.is_none_or(|(_, existing)| *existing == command),
+            entry_in_slot.is_none_or(|(_, existing_command)| *existing_command == command),
             "another command in slot {slot}"
         );
     }
-    assert_eq!(rejected, [Reason::TooFarBehind { node: NodeId(4) }]);
+    assert_eq!(reasons, [Reason::TooFarBehind { node: NodeId(4) }]);
 }
 
 struct NullOutlet;
@@ -456,13 +459,13 @@ fn the_end_of_a_configuration_is_durable_before_it_is_reported() {
 /// and lets it lead.
 fn lead_without_history(cluster: &mut Cluster) {
     take_snapshot(cluster, 1);
-    let mut disk = cluster.stop(1);
-    for record in &mut disk {
+    let mut records = cluster.stop(1);
+    for record in &mut records {
         if let Record::Snapshot { manifest } = record {
             manifest.coming.clear();
         }
     }
-    cluster.start(1, disk);
+    cluster.start(1, records);
     cluster.run(2_000 * MILLISECOND);
     make_leader(cluster, 1);
 }
@@ -504,8 +507,8 @@ fn a_node_that_never_voted_is_added_although_earlier_voters_are_uninformed() {
     cluster.stop(2);
     cluster.run(500 * MILLISECOND);
     take_snapshot(&mut cluster, 1);
-    let disk = cluster.stop(1);
-    cluster.start(1, disk);
+    let records = cluster.stop(1);
+    cluster.start(1, records);
     cluster.run(2_000 * MILLISECOND);
     make_leader(&mut cluster, 1);
     add_learner(&mut cluster, 1, 6);
@@ -551,17 +554,19 @@ fn a_deposed_leader_reports_its_own_removal_only_once_the_others_have_caught_up(
     cluster.receive(2, 1, prepare);
     assert!(cluster.leaders().is_empty());
 
-    let (first, last) = (
+    let (first_slot, last_slot) = (
         status.chosen.0 + 1,
         status.chosen.0 + small_alpha_options().alpha,
     );
-    let mut runs = vec![membership_entry(first, &members(&[2, 3]))];
-    runs.extend((first + 1..=last).map(noop));
-    let chosen = Index(last);
+    let mut runs = vec![membership_entry(first_slot, &members(&[2, 3]))];
+    runs.extend((first_slot + 1..=last_slot).map(noop));
+    let chosen = Index(last_slot);
     cluster.receive(2, 1, Message::Learn { runs, chosen });
     assert_eq!(cluster.status(1).voters, [2, 3].map(NodeId));
     let is_final = |event: &Event| match event {
-        Event::MembersChanged { index, members } => index.0 == first && members.outgoing.is_empty(),
+        Event::MembersChanged { index, members } => {
+            index.0 == first_slot && members.outgoing.is_empty()
+        }
         _ => false,
     };
     assert!(!cluster.events(1).any(is_final));
@@ -571,14 +576,14 @@ fn a_deposed_leader_reports_its_own_removal_only_once_the_others_have_caught_up(
 #[test]
 fn a_leader_without_the_history_of_members_replaces_no_disk_while_a_member_is_unheard() {
     let mut cluster = cluster_grown_to_five();
-    let disk = cluster.stop(4);
+    let records = cluster.stop(4);
     lead_without_history(&mut cluster);
     cluster.stop(5);
     remove(&mut cluster, 1, 5);
     add_learner(&mut cluster, 1, 5);
     let expected = [Reason::TooFarBehind { node: NodeId(4) }];
     assert_eq!(rejections(&cluster, 1), expected);
-    cluster.start(4, disk);
+    cluster.start(4, records);
     cluster.run(1_000 * MILLISECOND);
     add_learner(&mut cluster, 1, 5);
     assert_eq!(rejections(&cluster, 1), expected, "no second rejection");

@@ -51,22 +51,22 @@ fn applied_after_recovery(records: Vec<Record>) -> Vec<String> {
 /// To shorten the log, the snapshot's record was rewritten after the entries that follow it.
 #[test]
 fn the_entries_after_a_snapshot_are_recovered_wherever_its_record_is() {
-    let learned = Record::Learned {
+    let learned_record = Record::Learned {
         run: entry("chosen", ballot(2)),
     };
-    let rewritten = [
+    let rewritten_records = [
         snapshot(),
         Record::Promised { ballot: ballot(2) },
         Record::Chosen { through: Index(2) },
     ];
     let (promise, ballot) = (Record::Promised { ballot: ballot(2) }, ballot(1));
-    let later_records = [vec![promise, learned], rewritten.to_vec()].concat();
+    let later_records = [vec![promise, learned_record], rewritten_records.to_vec()].concat();
     assert_eq!(applied_after_recovery(later_records.clone()), ["chosen"]);
     // The same slot holds an acceptance of an older ballot, which was never chosen.
     let run = entry("lost", ballot);
-    let stale = vec![Record::Accepted { ballot, run }];
+    let stale_records = vec![Record::Accepted { ballot, run }];
     assert_eq!(
-        applied_after_recovery([stale, later_records].concat()),
+        applied_after_recovery([stale_records, later_records].concat()),
         ["chosen"]
     );
 }
@@ -95,34 +95,34 @@ fn a_value_chosen_after_an_old_release_forgot_an_entry_counts() {
 #[test]
 fn a_log_is_shortened_and_loses_nothing() {
     let mut cluster = Cluster::new(3, Options::default());
-    let second = Duration::from_secs(1);
-    cluster.run(second);
+    let one_second = Duration::from_secs(1);
+    cluster.run(one_second);
     let leader = cluster.leaders()[0];
-    let third = if leader == 3 { 2 } else { 3 };
-    cluster.cut(leader, third);
-    cluster.cut(5 - third, third);
-    cluster.cut(1, third);
+    let lagging_node = if leader == 3 { 2 } else { 3 };
+    cluster.cut(leader, lagging_node);
+    cluster.cut(5 - lagging_node, lagging_node);
+    cluster.cut(1, lagging_node);
     for command in ["a", "b", "c"] {
         cluster.propose(leader, command);
     }
-    cluster.run(second);
+    cluster.run(one_second);
     cluster.heal();
-    cluster.run(second);
-    let committed_before = cluster.committed(third);
+    cluster.run(one_second);
+    let committed_before = cluster.committed(lagging_node);
     let manifest = Manifest {
         id: SnapshotId(1),
         index: Index(committed_before[0].0),
-        epoch: cluster.status(third).promised.into(),
+        epoch: cluster.status(lagging_node).promised.into(),
         members: members(&[1, 2, 3]),
         coming: Vec::new(),
         size: 0,
     };
-    cluster.ask(third, Request::SnapshotTaken(Box::new(manifest)));
+    cluster.ask(lagging_node, Request::SnapshotTaken(Box::new(manifest)));
     for _ in 0..3 {
-        let disk = cluster.stop(third);
-        cluster.start(third, disk.clone());
-        cluster.input(third, Input::Reclaim(Lsn(disk.len() as u64 + 1)));
-        let committed = cluster.committed(third);
+        let records = cluster.stop(lagging_node);
+        cluster.start(lagging_node, records.clone());
+        cluster.input(lagging_node, Input::Reclaim(Lsn(records.len() as u64 + 1)));
+        let committed = cluster.committed(lagging_node);
         assert_eq!(committed.last(), committed_before.last());
     }
 }
@@ -135,11 +135,11 @@ fn the_last_member_restarts_without_the_removed_members() {
         ..Options::default()
     };
     let mut cluster = Cluster::new(3, options);
-    let second = Duration::from_secs(1);
-    cluster.run(second);
+    let one_second = Duration::from_secs(1);
+    cluster.run(one_second);
     let leader = cluster.leaders()[0];
-    let others: Vec<u16> = (1..=3).filter(|node| *node != leader).collect();
-    let removals = others
+    let followers: Vec<u16> = (1..=3).filter(|node| *node != leader).collect();
+    let removals = followers
         .iter()
         .map(|node| MemberChange::Remove(NodeId(*node)));
     cluster.ask(
@@ -149,13 +149,13 @@ fn the_last_member_restarts_without_the_removed_members() {
             changes: removals.collect(),
         },
     );
-    cluster.run(second);
-    for node in others {
+    cluster.run(one_second);
+    for node in followers {
         cluster.stop(node);
     }
-    let disk = cluster.stop(leader);
-    cluster.start(leader, disk);
-    cluster.run(second);
+    let records = cluster.stop(leader);
+    cluster.start(leader, records);
+    cluster.run(one_second);
     assert_eq!(cluster.leaders(), [leader]);
 }
 
@@ -190,35 +190,35 @@ fn no_value_is_delivered_until_the_value_that_it_replaces_is_gone_from_the_disk(
         (&accept, false),
         (&learn, false),
     ] {
-        let stale = Record::Accepted {
+        let stale_record = Record::Accepted {
             ballot: ballot(1),
             run: entry("lost", ballot(1)),
         };
-        let mut disk = vec![snapshot()];
-        disk.extend(has_stale_value.then_some(stale));
-        disk.push(Record::Promised { ballot: ballot(2) });
-        let (mut stepper, mut delivered) = (
-            Stepper::new(Lsn(disk.len() as u64)),
+        let mut records = vec![snapshot()];
+        records.extend(has_stale_value.then_some(stale_record));
+        records.push(Record::Promised { ballot: ballot(2) });
+        let (mut stepper, mut recorder) = (
+            Stepper::new(Lsn(records.len() as u64)),
             DeliveryRecorder(false),
         );
         let mut cluster = Cluster::new(3, Options::default());
         cluster.stop(3);
-        cluster.start(3, disk);
+        cluster.start(3, records);
         let mut node = cluster.protocol(3).clone();
         let input = Input::Receive {
             from: NodeId(2),
             message: message.clone(),
         };
-        stepper.step(&mut node, Time::ZERO, [input], &mut delivered);
-        assert_eq!(delivered.0, !has_stale_value, "{message:?}");
+        stepper.step(&mut node, Time::ZERO, [input], &mut recorder);
+        assert_eq!(recorder.0, !has_stale_value, "{message:?}");
         let (written_lsn, is_forced, _) = stepper.take_records();
         assert!(is_forced || !has_stale_value, "{message:?}");
         stepper.step(
             &mut node,
             Time::ZERO,
             [Input::Durable(written_lsn)],
-            &mut delivered,
+            &mut recorder,
         );
-        assert!(delivered.0, "{message:?}");
+        assert!(recorder.0, "{message:?}");
     }
 }

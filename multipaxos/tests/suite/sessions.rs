@@ -124,8 +124,8 @@ impl ServiceCluster {
         self.call_count
     }
 
-    fn write_result(&self, node: u16, call: u64) -> Option<(u64, Version)> {
-        match self.applications[&node].responses.get(&call) {
+    fn write_result(&self, node: u16, call_id: u64) -> Option<(u64, Version)> {
+        match self.applications[&node].responses.get(&call_id) {
             Some(Answer::Done(bytes)) => match Outcome::decode(bytes.clone()) {
                 Ok(Outcome::Written { position, version }) => Some((position, version)),
                 _ => None,
@@ -158,8 +158,8 @@ fn a_command_tried_again_at_the_next_leader_is_executed_once() {
         chosen_before,
         "recovered, not chosen"
     );
-    let retry = services.call(2, 1, "x");
-    assert_eq!(services.write_result(2, retry), None);
+    let retry_call = services.call(2, 1, "x");
+    assert_eq!(services.write_result(2, retry_call), None);
     services.run(10 * MILLISECOND);
     assert_eq!(
         services.cluster.status(2).chosen,
@@ -168,7 +168,7 @@ fn a_command_tried_again_at_the_next_leader_is_executed_once() {
     );
     let first_result = (chosen_before.0 + 1, Version(1));
     assert_eq!(
-        services.write_result(2, retry),
+        services.write_result(2, retry_call),
         Some(first_result),
         "where it took effect"
     );
@@ -203,7 +203,7 @@ fn a_snapshot_matches_its_manifest_and_includes_the_sessions() {
     }
     services.call(1, 4, "d");
     services.run(10 * MILLISECOND);
-    let applied = services.applications[&2].service.applied();
+    let applied_index = services.applications[&2].service.applied();
     let orders = &mut services
         .applications
         .get_mut(&2)
@@ -214,38 +214,38 @@ fn a_snapshot_matches_its_manifest_and_includes_the_sessions() {
         panic!("{orders:?}");
     };
     assert!(
-        manifest.index < applied,
+        manifest.index < applied_index,
         "{} was applied when it was read",
-        applied
+        applied_index
     );
     let chunks: Vec<Bytes> = chunks.collect();
     let snapshot_index =
         Index::take(&mut Decoder::new(chunks[0].clone())).expect("it begins with that");
     assert_eq!(snapshot_index, manifest.index);
 
-    let mut restored = LogService::new(NodeId(3), KeyValue::default(), limits);
+    let mut restored_service = LogService::new(NodeId(3), KeyValue::default(), limits);
     let mut out = Outbox::<MultiPaxos>::default();
-    restored
+    restored_service
         .restore(chunks.into_iter(), &mut out)
         .expect("it is whole");
-    assert_eq!(restored.applied(), manifest.index);
+    assert_eq!(restored_service.applied(), manifest.index);
     assert_ne!(
-        restored.machine(),
+        restored_service.machine(),
         services.applications[&2].service.machine()
     );
     for event in services.cluster.events(2) {
         let consensus_core::contract::replicated_log::Event::Committed(run) = event else {
             continue;
         };
-        if let Some(rest) = run.cut(manifest.index.next()..run.last().next()) {
-            let event = consensus_core::contract::replicated_log::Event::Committed(rest);
-            restored.event(Time::ZERO, event, &mut out);
+        if let Some(later_run) = run.cut(manifest.index.next()..run.last().next()) {
+            let event = consensus_core::contract::replicated_log::Event::Committed(later_run);
+            restored_service.event(Time::ZERO, event, &mut out);
         }
     }
     let service = &services.applications[&2].service;
-    assert_eq!(restored.machine(), service.machine());
+    assert_eq!(restored_service.machine(), service.machine());
     // State and sessions byte for byte.
-    assert!(restored.frozen().eq(service.frozen()));
+    assert!(restored_service.frozen().eq(service.frozen()));
 }
 
 /// The leader applies `change` to itself, and responds to its operator. It has stepped down by the

@@ -141,7 +141,7 @@ mod planted {
     #[test]
     fn every_planted_bug_is_found_within_its_seeds() {
         for fault in PlantedBug::ALL {
-            let Some(seeds) = seed_budget(fault) else {
+            let Some(seed_count) = seed_budget(fault) else {
                 continue;
             };
             // These bugs need many elections or membership changes.
@@ -151,15 +151,16 @@ mod planted {
                     | PlantedBug::ChangeInForceAtOnce
                     | PlantedBug::NewGroupNotAsked
             );
-            let plant = |options: &mut Options| {
+            let plant_bug = |options: &mut Options| {
                 options.fault = Some(fault);
                 if needs_churn {
                     enable_churn(options);
                 }
             };
-            let violation = first_violation::<MultiPaxos>(0..seeds, &Settings::default(), &plant);
+            let violation =
+                first_violation::<MultiPaxos>(0..seed_count, &Settings::default(), &plant_bug);
             println!("{fault:?}: {violation:?}");
-            assert!(violation.is_some(), "{fault:?} survived {seeds} seeds");
+            assert!(violation.is_some(), "{fault:?} survived {seed_count} seeds");
         }
     }
 }

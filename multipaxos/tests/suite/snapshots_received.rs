@@ -33,7 +33,7 @@ impl SnapshotKeeper for Disk {
         chunks.ok_or_else(|| format!("snapshot {} is gone", manifest.id.0))
     }
     fn rests_on(&self, id: SnapshotId) {
-        self.lock().0.retain(|stored| *stored >= id);
+        self.lock().0.retain(|stored_id| *stored_id >= id);
     }
 }
 

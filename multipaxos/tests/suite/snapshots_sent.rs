@@ -46,12 +46,16 @@ fn a_replica_that_has_installed_a_snapshot_gets_the_slots_that_follow() {
 /// A replica makes no progress while it restores a snapshot.
 #[test]
 fn the_slots_are_retained_longer_for_a_larger_snapshot() {
-    for (size, is_retained) in [(1 << 20, false), (1 << 30, true)] {
-        let mut transfer = Transfer::<MultiPaxos>::start(&options(), size);
+    for (snapshot_bytes, is_retained) in [(1 << 20, false), (1 << 30, true)] {
+        let mut transfer = Transfer::<MultiPaxos>::start(&options(), snapshot_bytes);
         transfer.disconnect();
         transfer.commit(4, 1);
         transfer.cluster.run(Duration::from_secs(60));
         let base = transfer.reclaim();
-        assert_eq!(base == transfer.first.index, is_retained, "{size} bytes");
+        assert_eq!(
+            base == transfer.first.index,
+            is_retained,
+            "{snapshot_bytes} bytes"
+        );
     }
 }

@@ -54,7 +54,7 @@ impl Files {
     }
 }
 
-/// Creates a CA and certificates for `nodes` nodes, a client and an operator, valid for `validity`
+/// Creates a CA and certificates for `node_count` nodes, a client and an operator, valid for `validity`
 /// from now.
 ///
 /// # Errors
@@ -62,13 +62,13 @@ impl Files {
 pub fn write(
     directory: &Path,
     cluster: ClusterId,
-    nodes: u16,
+    node_count: u16,
     validity: Duration,
 ) -> anyhow::Result<()> {
     let authority = ClusterCa::generate(cluster)?;
     authority.save(directory)?;
     let now = SystemTime::now();
-    for role in roles(nodes) {
+    for role in roles(node_count) {
         let identity = authority.issue_between(role, now - CLOCK_SKEW_ALLOWANCE, now + validity)?;
         let files = Files::of(role, directory);
         identity.save(&files.certificate, &files.key)?;
@@ -139,12 +139,12 @@ pub(crate) fn run(flags: &CertsFlags) -> anyhow::Result<u8> {
 fn create_files(
     directory: &Path,
     cluster: ClusterId,
-    nodes: u16,
+    node_count: u16,
     validity: Duration,
 ) -> anyhow::Result<()> {
     let staging_dir = directory.join(STAGING_DIR);
     roll_back(&staging_dir, directory)?;
-    let files = roles(nodes).map(|role| Files::of(role, directory));
+    let files = roles(node_count).map(|role| Files::of(role, directory));
     let mut files = files.flat_map(|files| [files.authority, files.certificate, files.key]);
     if let Some(file) = files.find(|file| file.exists()) {
         return Err(refusal(format!(
@@ -155,7 +155,7 @@ fn create_files(
     }
     let create_result = fs::DirBuilder::new().mode(0o700).create(&staging_dir);
     create_result.with_context(|| format!("cannot create {}", staging_dir.display()))?;
-    let install_result = write(&staging_dir, cluster, nodes, validity).and_then(|()| {
+    let install_result = write(&staging_dir, cluster, node_count, validity).and_then(|()| {
         let entries = fs::read_dir(&staging_dir)?;
         let names = entries.map(|entry| entry.map(|entry| entry.file_name()));
         let mut names = names.collect::<Result<Vec<_>, _>>()?;

@@ -435,8 +435,8 @@ pub(super) fn unknown_expectation(
     contract_keywords: &str,
     examples: &[&str],
 ) -> String {
-    let first = words.first().copied().unwrap_or_default();
-    usage_hint(&format!("expect {first}"), examples).unwrap_or_else(|| {
+    let expectation_keyword = words.first().copied().unwrap_or_default();
+    usage_hint(&format!("expect {expectation_keyword}"), examples).unwrap_or_else(|| {
         format!(
             "`{}` is not an expectation; choose from sent, no message, disk, status, up, down, \
              blocked, stuck, {contract_keywords}",

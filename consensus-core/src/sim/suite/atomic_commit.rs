@@ -11,8 +11,8 @@ use crate::{
 use alloc::{vec, vec::Vec};
 use bytes::Bytes;
 
-/// Counts a node's transactions: as `live`, those that it still coordinates; as `in_doubt`, those
-/// for which it has voted without knowing the outcome.
+/// Counts a node's transactions: as `live_count`, those that it still coordinates; as `in_doubt_count`,
+/// those for which it has voted without knowing the outcome.
 pub type Count<A> = fn(&A) -> usize;
 
 const FIRST_TRANSACTION: Transaction = first(1);
@@ -28,33 +28,33 @@ fn rewrite_log<A: CommitProtocol>(cluster: &mut Cluster<A>, node: u16) {
 /// AC4, non-triviality (Gray and Lamport 2006, §2).
 pub fn all_vote_yes_and_nothing_fails_commits<A: CommitProtocol>(
     variants: &[A::Options],
-    live: Count<A>,
-    in_doubt: Count<A>,
+    live_count: Count<A>,
+    in_doubt_count: Count<A>,
 ) {
     for options in variants {
-        for nodes in [1, 2, 3, 5, 7] {
-            let mut cluster = Cluster::<A>::new(nodes, options);
-            let participants: Vec<u16> = (1..=nodes).collect();
+        for node_count in [1, 2, 3, 5, 7] {
+            let mut cluster = Cluster::<A>::new(node_count, options);
+            let participants: Vec<u16> = (1..=node_count).collect();
             cluster.begin(1, &participants);
             cluster.settle();
             assert_eq!(
                 cluster.answer(1),
                 Some((Outcome::Commit, AbortReason::None))
             );
-            for node in 1..=nodes {
+            for node in 1..=node_count {
                 assert_eq!(
                     cluster.outcome(node, FIRST_TRANSACTION),
                     Some(Outcome::Commit)
                 );
-                assert_eq!(in_doubt(&cluster[node].protocol), 0);
+                assert_eq!(in_doubt_count(&cluster[node].protocol), 0);
             }
-            assert_eq!(live(&cluster[1].protocol), 0);
+            assert_eq!(live_count(&cluster[1].protocol), 0);
         }
     }
 }
 
 /// AC3: one no aborts everywhere, and its reason reaches the client.
-pub fn one_no_aborts_everywhere<A: CommitProtocol>(variants: &[A::Options], live: Count<A>) {
+pub fn one_no_aborts_everywhere<A: CommitProtocol>(variants: &[A::Options], live_count: Count<A>) {
     for options in variants {
         let mut cluster = Cluster::<A>::new(3, options);
         cluster.refusing = vec![2];
@@ -67,7 +67,7 @@ pub fn one_no_aborts_everywhere<A: CommitProtocol>(variants: &[A::Options], live
         assert_eq!(cluster.answer(1), Some((Outcome::Abort, reason)));
         assert_eq!(cluster.outcome(1, FIRST_TRANSACTION), Some(Outcome::Abort));
         assert_eq!(cluster.outcome(3, FIRST_TRANSACTION), Some(Outcome::Abort));
-        assert_eq!(live(&cluster[1].protocol), 0);
+        assert_eq!(live_count(&cluster[1].protocol), 0);
     }
 }
 
@@ -76,7 +76,7 @@ pub fn one_no_aborts_everywhere<A: CommitProtocol>(variants: &[A::Options], live
 pub fn a_resource_that_has_only_read_gets_no_outcome<A: CommitProtocol>(
     variants: &[A::Options],
     participants: &[u16],
-    live: Count<A>,
+    live_count: Count<A>,
 ) {
     for options in variants {
         for (outcome, restarts) in [
@@ -104,7 +104,7 @@ pub fn a_resource_that_has_only_read_gets_no_outcome<A: CommitProtocol>(
             }
             cluster.settle();
             assert_eq!(cluster.answer(1).map(|(outcome, _)| outcome), Some(outcome));
-            assert_eq!(live(&cluster[1].protocol), 0);
+            assert_eq!(live_count(&cluster[1].protocol), 0);
             // The inquiry is the only message that it receives about the transaction.
             for _ in 0..2 {
                 let mut events = cluster.node(3).events.iter();
@@ -188,13 +188,13 @@ pub fn an_outcome_that_a_resource_does_not_apply_is_reported_by_its_coordinator<
 }
 
 /// The resource of node 2 does not confirm an abort, because an operator has committed the work
-/// there. The coordinator remembers the transaction, and repeats the abort at the timer `resend`.
+/// there. The coordinator remembers the transaction, and repeats the abort at the timer `resend_timer`.
 pub fn an_abort_is_not_acknowledged_after_a_restart_before_the_resource_has_applied_it<
     A: CommitProtocol,
 >(
     variants: &[A::Options],
-    resend: fn(Transaction) -> A::Timer,
-    live: Count<A>,
+    resend_timer: fn(Transaction) -> A::Timer,
+    live_count: Count<A>,
 ) {
     for options in variants {
         for is_rewritten in [false, true] {
@@ -204,21 +204,21 @@ pub fn an_abort_is_not_acknowledged_after_a_restart_before_the_resource_has_appl
             cluster.settle();
             let transaction = FIRST_TRANSACTION;
             assert_eq!(cluster.outcome(2, transaction), Some(Outcome::Abort));
-            assert_eq!(live(&cluster[1].protocol), 1);
+            assert_eq!(live_count(&cluster[1].protocol), 1);
             if is_rewritten {
                 rewrite_log(&mut cluster, 2);
             }
             cluster.crash(2);
             cluster.settle();
-            cluster.expire(1, resend(transaction));
+            cluster.expire(1, resend_timer(transaction));
             cluster.settle();
             let outcome = cluster.outcome(2, transaction);
             assert_eq!(outcome, Some(Outcome::Abort), "{options:?} {is_rewritten}");
-            assert_eq!(live(&cluster[1].protocol), 1);
+            assert_eq!(live_count(&cluster[1].protocol), 1);
             let kept = Kept::Resource;
             cluster.ask(2, Request::Done { transaction, kept });
             cluster.settle();
-            assert_eq!(live(&cluster[1].protocol), 0);
+            assert_eq!(live_count(&cluster[1].protocol), 0);
         }
     }
 }
@@ -250,7 +250,7 @@ pub fn a_client_that_asks_a_participant_is_sent_to_the_coordinator<A: CommitProt
 /// The status text is built several times per second. `yes_vote` is the record of a vote of node 2.
 pub fn the_status_text_lists_only_some_of_thousands_of_in_doubt_transactions<A: CommitProtocol>(
     yes_vote: fn(Transaction) -> A::Record,
-    in_doubt: Count<A>,
+    in_doubt_count: Count<A>,
 ) {
     let members = Members::new([1, 2].map(NodeId)).expect("distinct nodes");
     let config = A::config(&A::Options::default(), &members, NodeId(2));
@@ -269,5 +269,5 @@ pub fn the_status_text_lists_only_some_of_thousands_of_in_doubt_transactions<A: 
     let text = node.describe();
     assert!(text.len() < 20_000, "{} bytes", text.len());
     assert!(text.starts_with("10000 transactions are in doubt"));
-    assert_eq!(in_doubt(&node), 10_000);
+    assert_eq!(in_doubt_count(&node), 10_000);
 }

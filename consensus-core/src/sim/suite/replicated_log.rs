@@ -97,8 +97,8 @@ pub fn lagging_nodes_catch_up_by_snapshots<A: LogProtocol>(adjust: fn(&mut A::Op
 /// candidates and restarted nodes then get their entries from the disk.
 pub fn logs_may_be_evicted_from_memory_under_faults<A: LogProtocol>(seeds: Range<u64>) {
     let sum = hold::<A>(seeds, &Settings::default(), &|_| {});
-    let reads = sum.checks["evicted entries are on disk"];
-    assert!(reads > 2_000, "only {reads} reads");
+    let disk_read_count = sum.checks["evicted entries are on disk"];
+    assert!(disk_read_count > 2_000, "only {disk_read_count} reads");
 }
 
 fn with_operator<'a, A: LogProtocol>() -> RunOptions<'a, A> {
@@ -138,10 +138,10 @@ pub fn any_history_of_members_and_disks_keeps_every_guarantee<A: LogProtocol>(se
 
 /// The same with three groups on each machine.
 pub fn any_history_on_hosts_of_groups_keeps_every_guarantee<A: LogProtocol>(seeds: Range<u64>) {
-    let count = seeds.end - seeds.start;
+    let seed_count = seeds.end - seeds.start;
     let actions = simulate_seeds(seeds, |_| with_operator::<A>().with_groups(3)).operated;
     assert!(
-        actions.readmitted > count && actions.restored > 0,
+        actions.readmitted > seed_count && actions.restored > 0,
         "{actions:?}"
     );
 }
@@ -195,19 +195,24 @@ pub fn quiescent_groups_keep_every_guarantee_under_faults<A: LogProtocol>(
     adjust: fn(&mut A::Options),
 ) {
     // How often leaders have woken, and how often they have quiesced.
-    let counts = Rc::new([Cell::new(0_u64), Cell::new(0)]);
+    let wake_and_quiesce_counts = Rc::new([Cell::new(0_u64), Cell::new(0)]);
     check_and_sum((0..400_u64).map(|seed| {
         let prepare: fn(&mut A) = match seed % 3 {
             0 => |node| node.may_rest(0),
             1 => |node| node.may_rest(1),
             _ => |node| node.may_rest(3),
         };
-        let (counts, mut quiescent_leaders) = (Rc::clone(&counts), BTreeSet::new());
+        let (wake_and_quiesce_counts, mut quiescent_leaders) =
+            (Rc::clone(&wake_and_quiesce_counts), BTreeSet::new());
         let options = RunOptions::default().with_watch(move |_, world: &World<A>, id: NodeId| {
             let leader = world.protocol(id).filter(|node| node.leader() == Some(id));
             match leader.is_some_and(|node| !node.is_awake()) {
-                false if quiescent_leaders.remove(&id) => counts[0].update(|count| count + 1),
-                true if quiescent_leaders.insert(id) => counts[1].update(|count| count + 1),
+                false if quiescent_leaders.remove(&id) => {
+                    wake_and_quiesce_counts[0].update(|count| count + 1)
+                }
+                true if quiescent_leaders.insert(id) => {
+                    wake_and_quiesce_counts[1].update(|count| count + 1)
+                }
                 _ => {}
             }
         });
@@ -222,7 +227,12 @@ pub fn quiescent_groups_keep_every_guarantee_under_faults<A: LogProtocol>(
         )
         .outcome
     }));
-    assert!(counts.iter().all(|count| count.get() > 1_000), "{counts:?}");
+    assert!(
+        wake_and_quiesce_counts
+            .iter()
+            .all(|count| count.get() > 1_000),
+        "{wake_and_quiesce_counts:?}"
+    );
 }
 
 /// The token may have been reused by then, and that request would appear to have failed.
@@ -256,7 +266,7 @@ pub fn a_transfer_that_fails_after_it_was_cancelled_is_not_reported<A: LogProtoc
 /// so this must be the only test of its program.
 pub fn a_batch_of_any_size_is_one_allocation<A: LogProtocol>(
     mut group: Bare<A>,
-    heartbeat: A::Timer,
+    heartbeat_timer: A::Timer,
     counters: fn() -> [usize; 3],
 ) {
     const BATCHES: usize = 512;
@@ -265,20 +275,20 @@ pub fn a_batch_of_any_size_is_one_allocation<A: LogProtocol>(
     group.settle(|_, _| None);
     assert_eq!(group.protocol(leader).leader(), Some(leader));
     let mut last_index = log_view(group.protocol(leader)).last;
-    let mut measure = |size: usize| {
+    let mut measure = |batch_len: usize| {
         let mut batch = Commands::default();
-        (0..size).for_each(|_| batch.push(&PAYLOAD));
+        (0..batch_len).for_each(|_| batch.push(&PAYLOAD));
         let batches: Vec<_> = (0..BATCHES).map(|_| batch.clone()).collect();
-        let (token, before) = (None, counters());
+        let (token, counters_before) = (None, counters());
         for commands in batches {
             group.input(leader, Input::Request(Request::Propose { token, commands }));
             group.settle(|_, _| None);
         }
-        let after = counters();
+        let counters_after = counters();
         // Spread the commit index and compact the logs, as on long-running nodes.
-        last_index.0 += (BATCHES * size) as u64;
+        last_index.0 += (BATCHES * batch_len) as u64;
         for node in nodes {
-            group.input(node, Input::Timer(heartbeat));
+            group.input(node, Input::Timer(heartbeat_timer));
         }
         group.settle(|_, _| None);
         for node in nodes {
@@ -286,26 +296,27 @@ pub fn a_batch_of_any_size_is_one_allocation<A: LogProtocol>(
             assert_eq!(manifest.index, last_index, "node {node}");
             group.input(node, Input::Request(Request::SnapshotTaken(manifest)));
             group.settle(|_, _| None);
-            let durable = group.durable(node);
-            group.input(node, Input::Reclaim(durable));
+            let durable_lsn = group.durable(node);
+            group.input(node, Input::Reclaim(durable_lsn));
         }
         group.settle(|_, _| None);
-        [0, 1, 2].map(|counter| after[counter] - before[counter])
+        [0, 1, 2].map(|counter| counters_after[counter] - counters_before[counter])
     };
     // Let the reused buffers grow first.
     measure(1);
     measure(64);
-    for size in [1, 4, 64, 256] {
-        let [_, [allocations, reallocations, bytes], repeat_counts] = [size; 3].map(&mut measure);
-        assert_eq!(allocations, BATCHES, "{size}");
-        assert!(reallocations <= BATCHES, "{size}");
+    for batch_len in [1, 4, 64, 256] {
+        let [_, [allocations, reallocations, bytes], repeat_counts] =
+            [batch_len; 3].map(&mut measure);
+        assert_eq!(allocations, BATCHES, "{batch_len}");
+        assert!(reallocations <= BATCHES, "{batch_len}");
         // A run stores the end offsets of its commands after their bytes.
-        let run_bytes = size * (PAYLOAD.len() + 8) + 80;
-        assert!(bytes <= BATCHES * run_bytes, "{size}");
+        let run_bytes = batch_len * (PAYLOAD.len() + 8) + 80;
+        assert!(bytes <= BATCHES * run_bytes, "{batch_len}");
         assert_eq!(
             (allocations, bytes),
             (repeat_counts[0], repeat_counts[2]),
-            "{size}"
+            "{batch_len}"
         );
     }
 }

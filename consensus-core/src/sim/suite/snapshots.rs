@@ -30,24 +30,25 @@ pub struct Transfer<A: LogProtocol> {
 }
 
 impl<A: LogProtocol> Transfer<A> {
-    /// Starts a cluster whose snapshots have `size` bytes, and runs it until the first offer.
-    pub fn start(options: &A::Options, size: u64) -> Self {
+    /// Starts a cluster whose snapshots have `snapshot_bytes` bytes, and runs it until the first offer.
+    pub fn start(options: &A::Options, snapshot_bytes: u64) -> Self {
         let (mut cluster, leader, follower) = start_and_elect::<A>(options);
         // The snapshots are invented, and a history would keep every payload alive.
         (cluster.invariants, cluster.keeps_history) = (None, false);
         (1..=3).for_each(|node| cluster.cut(node, follower));
-        let mut first = empty_manifest(&cluster[leader].protocol);
+        let mut first_snapshot = empty_manifest(&cluster[leader].protocol);
         let member = |node| Member {
             node: NodeId(node),
             disk: Default::default(),
             context: Default::default(),
         };
-        (first.members.voters, first.size) = ((1..=3).map(member).collect(), size);
+        (first_snapshot.members.voters, first_snapshot.size) =
+            ((1..=3).map(member).collect(), snapshot_bytes);
         let mut transfer = Self {
             cluster,
             leader,
             follower,
-            first,
+            first: first_snapshot,
         };
         transfer.first = transfer.commit(4, 1);
         transfer.connect();
@@ -67,10 +68,10 @@ impl<A: LogProtocol> Transfer<A> {
         self.cluster.cut(self.leader, self.follower);
     }
 
-    /// Commits `count` commands of `bytes` each, and takes a snapshot at the leader.
-    pub fn commit(&mut self, count: u32, bytes: usize) -> Manifest {
+    /// Commits `count` commands of `command_bytes` each, and takes a snapshot at the leader.
+    pub fn commit(&mut self, count: u32, command_bytes: usize) -> Manifest {
         for _ in 0..count {
-            let (token, commands) = (None, Commands::one(&vec![0; bytes]));
+            let (token, commands) = (None, Commands::one(&vec![0; command_bytes]));
             self.request(Request::Propose { token, commands });
             self.cluster.run(HEARTBEAT_INTERVAL / 10);
         }
@@ -201,19 +202,36 @@ pub fn a_slow_snapshot_does_not_make_the_leaders_log_grow_for_ever<A: LogProtoco
 ) {
     let mut transfer = Transfer::<A>::start(options, 0);
     transfer.disconnect();
-    let (mut entries, mut bytes) = (Vec::new(), Vec::new());
+    let (mut retained_entries, mut retained_bytes) = (Vec::new(), Vec::new());
     for offset in 1..=10 {
         let newest_snapshot = transfer.commit(4, MIB);
         transfer.progress(offset);
         let log = transfer.log(transfer.leader);
-        entries.push(newest_snapshot.index.0 - log.base.0);
-        bytes.push(log.bytes);
+        retained_entries.push(newest_snapshot.index.0 - log.base.0);
+        retained_bytes.push(log.bytes);
     }
-    let rounds = entries.iter().take_while(|count| **count > 0).count();
-    assert!((3..=5).contains(&rounds), "{entries:?}");
-    assert_eq!(entries[rounds..].iter().max(), Some(&0), "{entries:?}");
-    let peak = bytes[rounds - 1];
-    assert_eq!(bytes.iter().max(), Some(&peak), "{bytes:?}");
-    assert!((8 * MIB..24 * MIB).contains(&peak), "{bytes:?}");
-    assert!(bytes[rounds..].iter().max() < Some(&(4 * MIB)), "{bytes:?}");
+    let retaining_rounds = retained_entries
+        .iter()
+        .take_while(|count| **count > 0)
+        .count();
+    assert!((3..=5).contains(&retaining_rounds), "{retained_entries:?}");
+    assert_eq!(
+        retained_entries[retaining_rounds..].iter().max(),
+        Some(&0),
+        "{retained_entries:?}"
+    );
+    let peak_bytes = retained_bytes[retaining_rounds - 1];
+    assert_eq!(
+        retained_bytes.iter().max(),
+        Some(&peak_bytes),
+        "{retained_bytes:?}"
+    );
+    assert!(
+        (8 * MIB..24 * MIB).contains(&peak_bytes),
+        "{retained_bytes:?}"
+    );
+    assert!(
+        retained_bytes[retaining_rounds..].iter().max() < Some(&(4 * MIB)),
+        "{retained_bytes:?}"
+    );
 }

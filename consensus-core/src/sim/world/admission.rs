@@ -114,8 +114,8 @@ impl Identities {
             }
             let mut identity = Identity::new(OwnDisk::initial(id), ids.len());
             if self.bootstrap_mode == BootstrapDisks::Recorded {
-                let recorded = node_disks().map(|(id, is_initial)| is_initial.then_some(id));
-                identity.bootstrap_disks = recorded.collect();
+                let recorded_disks = node_disks().map(|(id, is_initial)| is_initial.then_some(id));
+                identity.bootstrap_disks = recorded_disks.collect();
             }
             identity
         };

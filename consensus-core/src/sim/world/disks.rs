@@ -82,10 +82,10 @@ impl<A: Algorithm> Driver<'_, A> {
             .trace_event(Some(node_index), || What::Synced { upto });
         self.notify_watch(node_index);
         self.world.report_durable(node_index)?;
-        if let Some(before) = self.world.env.reclaim_lsn(node_index)
+        if let Some(reclaim_before) = self.world.env.reclaim_lsn(node_index)
             && let Some(process) = &mut self.world.processes[node_index]
         {
-            process.inbox.push(Input::Reclaim(before));
+            process.inbox.push(Input::Reclaim(reclaim_before));
         }
         self.run_or_schedule(node_index)
     }
@@ -166,11 +166,11 @@ impl Environment {
         }
     }
 
-    /// Deletes the whole segments that precede `before`.
-    pub(super) fn release_records(&mut self, node_index: usize, before: Lsn) {
+    /// Deletes the whole segments that precede `before_lsn`.
+    pub(super) fn release_records(&mut self, node_index: usize, before_lsn: Lsn) {
         let disk = &mut self.nodes[node_index].disk;
         let first_lsn = disk.first_lsn();
-        disk.release(before, self.settings.segment);
+        disk.release(before_lsn, self.settings.segment);
         if disk.first_lsn() > first_lsn && !self.truncated_nodes.contains(&node_index) {
             self.truncated_nodes.push(node_index);
         }
@@ -178,16 +178,21 @@ impl Environment {
 
     /// The record before which a node is asked to reclaim its log, if that is due.
     fn reclaim_lsn(&self, node_index: usize) -> Option<Lsn> {
-        let (limit, node) = (self.settings.reclaim, &self.nodes[node_index]);
-        let is_due =
-            limit > 0 && node.disk.retained_count() > limit && node.sync_count.is_multiple_of(8);
+        let (retained_records_max, node) = (self.settings.reclaim, &self.nodes[node_index]);
+        let is_due = retained_records_max > 0
+            && node.disk.retained_count() > retained_records_max
+            && node.sync_count.is_multiple_of(8);
         is_due.then(|| Lsn(node.disk.first_lsn().0 + node.disk.retained_count() as u64 / 2))
     }
 
-    /// Traces a message that waits for the record `after`, unless the trace has shown it recently.
-    fn trace_held(&mut self, node_index: usize, to: NodeId, message: &dyn Debug, after: Lsn) {
+    /// Traces a message that waits for the record `after_lsn`, unless the trace has shown it recently.
+    fn trace_held(&mut self, node_index: usize, to: NodeId, message: &dyn Debug, after_lsn: Lsn) {
         let (node, text) = (self.nodes[node_index].id, format!("{message:?}"));
-        let held_event = What::Held { to, text, after };
+        let held_event = What::Held {
+            to,
+            text,
+            after: after_lsn,
+        };
         let mut recent_events = self.trace.iter().flatten().rev().take(64);
         if !recent_events.any(|event| event.node == node && event.what == held_event) {
             self.trace_event(Some(node_index), || held_event);

@@ -60,7 +60,7 @@ impl<A: Algorithm> World<A> {
 impl Environment {
     /// Makes the hosts exchange liveness probes from now on.
     pub(crate) fn start_probes(&mut self, timeouts: &Timeouts) {
-        let timeout = timeouts.silence_max().as_nanos() as u64;
+        let timeout_nanos = timeouts.silence_max().as_nanos() as u64;
         let node_count = self.nodes.len();
         let probe = ProbeState {
             last_heard_at: self.now,
@@ -69,8 +69,8 @@ impl Environment {
             last_reported_at: 0,
         };
         self.liveness_probes = Some(LivenessProbes {
-            probe_interval: (timeout / 4).max(1),
-            timeout,
+            probe_interval: (timeout_nanos / 4).max(1),
+            timeout: timeout_nanos,
             probes: vec![probe; node_count * node_count],
             boots: vec![Boot(1); node_count],
             last_reports: Vec::new(),
@@ -97,36 +97,44 @@ impl Environment {
     pub(super) fn exchange_probes(&mut self) -> Vec<(usize, NodeId)> {
         let (now, node_count) = (self.now, self.nodes.len());
         // A host connects to any disk, and each of its groups admits peers by itself.
-        let mut are_connected =
-            |pair| self.shares_machines || self.are_connected(pair / node_count, pair % node_count);
-        let connected: Vec<bool> = (0..node_count * node_count)
+        let mut are_connected = |pair_index| {
+            self.shares_machines
+                || self.are_connected(pair_index / node_count, pair_index % node_count)
+        };
+        let is_pair_connected: Vec<bool> = (0..node_count * node_count)
             .map(&mut are_connected)
             .collect();
         let Some(liveness) = &mut self.liveness_probes else {
             return Vec::new();
         };
         let (interval, mut unreachable_reports) = (liveness.probe_interval, Vec::new());
-        for to in 0..node_count {
-            let receiver = &self.nodes[to];
+        for receiver_index in 0..node_count {
+            let receiver = &self.nodes[receiver_index];
             if !receiver.is_running() {
                 continue;
             }
             let has_receiver_restarted =
-                core::mem::replace(&mut liveness.boots[to], receiver.boot) != receiver.boot;
-            for from in (0..node_count).filter(|from| *from != to) {
-                let sender = &self.nodes[from];
-                let probe = &mut liveness.probes[to * node_count + from];
+                core::mem::replace(&mut liveness.boots[receiver_index], receiver.boot)
+                    != receiver.boot;
+            for sender_index in
+                (0..node_count).filter(|sender_index| *sender_index != receiver_index)
+            {
+                let sender = &self.nodes[sender_index];
+                let probe = &mut liveness.probes[receiver_index * node_count + sender_index];
                 if has_receiver_restarted {
                     (probe.last_heard_at, probe.boot, probe.report_count) = (now, sender.boot, 0);
                 }
                 if sender.is_running()
-                    && connected[to * node_count + from]
-                    && let Some(arrives_at) = self.network.route(now, from, to, "Sign").arrives_at
+                    && is_pair_connected[receiver_index * node_count + sender_index]
+                    && let Some(arrives_at) = self
+                        .network
+                        .route(now, sender_index, receiver_index, "Sign")
+                        .arrives_at
                 {
                     probe.last_heard_at = probe.last_heard_at.max(arrives_at);
                     if core::mem::replace(&mut probe.boot, sender.boot) != sender.boot {
                         (probe.report_count, probe.last_reported_at) = (1, now);
-                        unreachable_reports.push((to, sender.id));
+                        unreachable_reports.push((receiver_index, sender.id));
                     }
                 }
                 let is_silent = now >= probe.last_heard_at + liveness.timeout;
@@ -138,7 +146,7 @@ impl Environment {
                 if is_due {
                     probe.report_count += 1;
                     probe.last_reported_at = now;
-                    unreachable_reports.push((to, sender.id));
+                    unreachable_reports.push((receiver_index, sender.id));
                 } else if probe.report_count > 1 && !is_silent {
                     probe.report_count = 0;
                 }

@@ -23,10 +23,10 @@ impl<A: Algorithm> World<A> {
         let id = self
             .env
             .record_send(node_index, to, (kind, &message), early);
-        let Some(target) = self.env.members.position(to) else {
+        let Some(target_index) = self.env.members.position(to) else {
             return Ok(());
         };
-        if target == node_index {
+        if target_index == node_index {
             // A message to self is free and immediate.
             if let Some(process) = &mut self.processes[node_index] {
                 process.inbox.push(Input::Receive { from, message });
@@ -41,7 +41,7 @@ impl<A: Algorithm> World<A> {
         let packet = Packet {
             id,
             from: node_index as u16,
-            to: target as u16,
+            to: target_index as u16,
             sent_at: self.env.now,
             is_stale: false,
             message,
@@ -50,7 +50,7 @@ impl<A: Algorithm> World<A> {
             self.insert_packet(packet);
             return Ok(());
         }
-        let (duplicate_at, arrives_at) = self.env.route(node_index, target, id, kind);
+        let (duplicate_at, arrives_at) = self.env.route(node_index, target_index, id, kind);
         if let Some(time) = duplicate_at {
             let slot = self.insert_packet(packet.clone());
             self.env.schedule(time, ScheduledEvent::Arrive(slot));
@@ -106,13 +106,13 @@ impl<A: Algorithm> World<A> {
     pub(crate) fn duplicate_packet(&mut self, slot: u32) {
         if let Some(packet) = self.packets.get(slot as usize).cloned().flatten() {
             let (id, kind) = (packet.id, packet.message.kind());
-            let sender = usize::from(packet.from);
+            let sender_index = usize::from(packet.from);
             let (from, to) = (
-                self.env.nodes[sender].id,
+                self.env.nodes[sender_index].id,
                 self.env.nodes[usize::from(packet.to)].id,
             );
             self.env
-                .trace_event(Some(sender), || What::Doubled { id, from, to, kind });
+                .trace_event(Some(sender_index), || What::Doubled { id, from, to, kind });
             self.insert_packet(packet);
         }
     }
@@ -134,12 +134,17 @@ impl<A: Algorithm> Driver<'_, A> {
     /// A message arrives. It is lost if the receiver is down.
     pub(crate) fn deliver_packet(&mut self, packet: Packet<A::Message>) -> Result<(), Violation> {
         let World { env, processes, .. } = &mut *self.world;
-        let (sender, node_index) = (usize::from(packet.from), usize::from(packet.to));
-        if packet.is_stale || !env.are_connected(node_index, sender) {
+        let (sender_index, node_index) = (usize::from(packet.from), usize::from(packet.to));
+        if packet.is_stale || !env.are_connected(node_index, sender_index) {
             return Ok(());
         }
-        let (from, message) = (env.nodes[sender].id, packet.message);
-        env.record_arrival(sender, node_index, packet.id, (message.kind(), &message));
+        let (from, message) = (env.nodes[sender_index].id, packet.message);
+        env.record_arrival(
+            sender_index,
+            node_index,
+            packet.id,
+            (message.kind(), &message),
+        );
         let Some(process) = &mut processes[node_index] else {
             return Ok(());
         };
@@ -188,17 +193,17 @@ impl Environment {
     fn route(
         &mut self,
         node_index: usize,
-        target: usize,
+        target_index: usize,
         id: u64,
         kind: &'static str,
     ) -> (Option<u64>, Option<u64>) {
         let (mut duplicate_at, mut arrives_at) = (None, None);
-        if self.are_connected(node_index, target) {
-            let delivery = self.network.route(self.now, node_index, target, kind);
+        if self.are_connected(node_index, target_index) {
+            let delivery = self.network.route(self.now, node_index, target_index, kind);
             (duplicate_at, arrives_at) = (delivery.duplicate_at, delivery.arrives_at);
         }
         if arrives_at.is_none() {
-            let (from, to) = (self.nodes[node_index].id, self.nodes[target].id);
+            let (from, to) = (self.nodes[node_index].id, self.nodes[target_index].id);
             self.trace_event(Some(node_index), || What::Lost { id, from, to, kind });
         }
         (duplicate_at, arrives_at)
@@ -207,19 +212,19 @@ impl Environment {
     /// Traces a message that reaches the machine at `node_index`.
     fn record_arrival(
         &mut self,
-        sender: usize,
+        sender_index: usize,
         node_index: usize,
         id: u64,
         (kind, message): MessageDescription<'_>,
     ) {
-        let (from, to) = (self.nodes[sender].id, self.nodes[node_index].id);
+        let (from, to) = (self.nodes[sender_index].id, self.nodes[node_index].id);
         self.hash.write_u64(id);
         match self.nodes[node_index].is_up {
             true => self.trace_event(Some(node_index), || {
                 let text = format!("{message:?}");
                 What::Received { id, from, text }
             }),
-            false => self.trace_event(Some(sender), || What::Lost { id, from, to, kind }),
+            false => self.trace_event(Some(sender_index), || What::Lost { id, from, to, kind }),
         }
     }
 }

@@ -78,12 +78,12 @@ pub struct WorldConfig {
 }
 
 impl WorldConfig {
-    /// A constant delay, disks that take `sync`, nothing else.
+    /// A constant delay, disks that take `sync_latency`, nothing else.
     #[must_use]
-    pub fn constant(delay: Duration, sync: Duration) -> Self {
+    pub fn constant(delay: Duration, sync_latency: Duration) -> Self {
         Self {
             weather: NetworkConfig::constant(delay.as_nanos() as u64),
-            sync_least: sync.as_nanos() as u64,
+            sync_least: sync_latency.as_nanos() as u64,
             sync_jitter: 0,
             sync_depth: 1,
             gather: 0,
@@ -216,13 +216,18 @@ impl<A: Algorithm> World<A> {
             .iter()
             .map(|node| A::config(&options, initial_members, node))
             .collect::<Result<Vec<_>, _>>()?;
-        let count = members.count();
-        let algorithm = (A::CONTRACT, A::HAS_ROSTERS);
+        let node_count = members.count();
+        let contract_and_has_rosters = (A::CONTRACT, A::HAS_ROSTERS);
         let (mut processes, mut records) = (Vec::new(), Vec::new());
-        processes.resize_with(count, || None);
-        records.resize_with(count, Records::new);
+        processes.resize_with(node_count, || None);
+        records.resize_with(node_count, Records::new);
         Ok(Self {
-            env: Environment::new(algorithm, initial_members, (seed, members), settings),
+            env: Environment::new(
+                contract_and_has_rosters,
+                initial_members,
+                (seed, members),
+                settings,
+            ),
             invariants: A::Invariants::new(&node_configs[0]),
             options,
             node_options: Vec::new(),

@@ -332,9 +332,11 @@ impl<'a, A: Algorithm> Driver<'a, A> {
             }
         }
         process.run_batch(now, &mut out);
-        for (timer, range) in process.stepper.take_timers() {
-            match range {
-                Some(range) => process.timers.set(timer, now + env.timer_rng.span(range)),
+        for (timer, timeout_range) in process.stepper.take_timers() {
+            match timeout_range {
+                Some(timeout_range) => process
+                    .timers
+                    .set(timer, now + env.timer_rng.span(timeout_range)),
                 None => process.timers.cancel(timer),
             }
         }
@@ -344,8 +346,8 @@ impl<'a, A: Algorithm> Driver<'a, A> {
             world.write_records(node_index);
         }
         world.refresh_rosters(node_index);
-        if let Some(before) = out.release_before.take() {
-            world.env.release_records(node_index, before);
+        if let Some(before_lsn) = out.release_before.take() {
+            world.env.release_records(node_index, before_lsn);
             world.records[node_index].trim(&world.env.nodes[node_index].disk);
         }
         for (to, message, early) in out.messages.drain(..) {

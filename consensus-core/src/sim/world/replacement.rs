@@ -54,10 +54,11 @@ impl dyn AnyWorld + '_ {
     ) -> Result<(), Violation> {
         let node = self.nodes[node_index].id;
         let contacts = contacts.iter().copied().filter(|other| *other != node);
-        let others =
+        let other_members =
             Members::new(self.initial_members.others(node)).or_else(|_| Members::new(contacts));
-        let others = others.map_err(|error| start_failure(format!("{error}")))?;
-        self.configure(node_index, &others).map_err(start_failure)?;
+        let other_members = other_members.map_err(|error| start_failure(format!("{error}")))?;
+        self.configure(node_index, &other_members)
+            .map_err(start_failure)?;
         let should_start = self.erase_disk(node_index);
         let node_count = self.nodes.len();
         if let Some(identities) = &mut self.identities {
@@ -83,8 +84,8 @@ impl dyn AnyWorld + '_ {
         if !env.shares_machines {
             // The boot number was on the disk.
             node.boot = Boot(0);
-            if let Some(host) = &mut env.liveness_probes {
-                host.forget_incarnation(node_index);
+            if let Some(probes) = &mut env.liveness_probes {
+                probes.forget_incarnation(node_index);
             }
         }
         self.forget_disk(node_index);
@@ -94,9 +95,9 @@ impl dyn AnyWorld + '_ {
     /// A host tells its peers when it has restarted one of its replicas.
     fn report_restart(&mut self, node_index: usize) -> Result<(), Violation> {
         let node = self.nodes[node_index].id;
-        for other in (0..self.nodes.len()).filter(|other| *other != node_index) {
+        for peer_index in (0..self.nodes.len()).filter(|peer_index| *peer_index != node_index) {
             if self.shares_machines {
-                self.report_unreachable(other, node)?;
+                self.report_unreachable(peer_index, node)?;
             }
         }
         Ok(())

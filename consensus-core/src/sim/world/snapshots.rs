@@ -38,9 +38,13 @@ impl SnapshotTransfer {
 const PIECES_MAX: u64 = 12;
 
 /// Executes a service's snapshot requests.
-pub(super) fn execute(nodes: &mut dyn Processes, node_index: usize, orders: Vec<SnapshotOrder>) {
+pub(super) fn execute(
+    processes: &mut dyn Processes,
+    node_index: usize,
+    orders: Vec<SnapshotOrder>,
+) {
     for order in orders {
-        let env = nodes.env();
+        let env = processes.env();
         match order {
             SnapshotOrder::Keep { manifest, chunks } => {
                 let file = SnapshotFile {
@@ -58,16 +62,16 @@ pub(super) fn execute(nodes: &mut dyn Processes, node_index: usize, orders: Vec<
                     (Some(to), Some(SnapshotFile { chunks, .. })) => {
                         env.start_transfer(node_index, to, SnapshotFile { manifest, chunks }, None);
                     }
-                    _ => report_failure(nodes, node_index, to, &manifest),
+                    _ => report_failure(processes, node_index, to, &manifest),
                 }
             }
-            SnapshotOrder::Open { manifest } => open(nodes, node_index, manifest),
+            SnapshotOrder::Open { manifest } => open(processes, node_index, manifest),
         }
     }
 }
 
-fn open(nodes: &mut dyn Processes, node_index: usize, manifest: Manifest) {
-    let env = nodes.env();
+fn open(processes: &mut dyn Processes, node_index: usize, manifest: Manifest) {
+    let env = processes.env();
     let chunks = match env.nodes[node_index].disk.find_snapshot(manifest.id) {
         Some(file) => file.chunks.clone(),
         None => panic!(
@@ -76,20 +80,25 @@ fn open(nodes: &mut dyn Processes, node_index: usize, manifest: Manifest) {
         ),
     };
     let chunks = Chunks::new(chunks);
-    nodes.report_snapshot(node_index, SnapshotReport::Opened { manifest, chunks });
+    processes.report_snapshot(node_index, SnapshotReport::Opened { manifest, chunks });
 }
 
-fn report_failure(nodes: &mut dyn Processes, node_index: usize, to: NodeId, manifest: &Manifest) {
+fn report_failure(
+    processes: &mut dyn Processes,
+    node_index: usize,
+    to: NodeId,
+    manifest: &Manifest,
+) {
     let report = SnapshotReport::Failed {
         peer: to,
         id: manifest.id,
     };
-    nodes.report_snapshot(node_index, report);
+    processes.report_snapshot(node_index, report);
 }
 
 /// A piece is written, or has arrived at the other end.
-pub(super) fn advance(nodes: &mut dyn Processes, slot: u32) -> Result<(), Violation> {
-    let (env, slot) = (nodes.env(), slot as usize);
+pub(super) fn advance(processes: &mut dyn Processes, slot: u32) -> Result<(), Violation> {
+    let (env, slot) = (processes.env(), slot as usize);
     let Some(mut transfer) = env.transfers[slot].take() else {
         return Ok(());
     };
@@ -104,8 +113,8 @@ pub(super) fn advance(nodes: &mut dyn Processes, slot: u32) -> Result<(), Violat
     let (source, target) = (env.nodes[from].id, env.nodes[to].id);
     let is_open = from == to || env.network.is_open(from, to);
     if !is_alive(to, transfer.incarnations.1) || !is_open || !env.are_connected(from, to) {
-        report_failure(nodes, from, target, &transfer.file.manifest);
-        return nodes.run_or_schedule(from);
+        report_failure(processes, from, target, &transfer.file.manifest);
+        return processes.run_or_schedule(from);
     }
     transfer.pieces_left -= 1;
     if let Some(chunks) = transfer.unread_chunks.as_mut().map(Mutex::get_mut) {
@@ -114,27 +123,27 @@ pub(super) fn advance(nodes: &mut dyn Processes, slot: u32) -> Result<(), Violat
             manifest,
             chunks: read_chunks,
         } = &mut transfer.file;
-        let count = if transfer.pieces_left > 0 {
+        let chunk_limit = if transfer.pieces_left > 0 {
             1
         } else {
             usize::MAX
         };
-        read_chunks.extend(chunks.take(count));
+        read_chunks.extend(chunks.take(chunk_limit));
         manifest.size = read_chunks.iter().map(|chunk| chunk.len() as u64).sum();
     }
-    let (id, size) = (transfer.file.manifest.id, transfer.file.manifest.size);
+    let (id, snapshot_bytes) = (transfer.file.manifest.id, transfer.file.manifest.size);
     if transfer.pieces_left > 0 {
         if from != to {
-            let bytes = size / (transfer.pieces_left + 1);
+            let bytes = snapshot_bytes / (transfer.pieces_left + 1);
             for (endpoint, peer) in [(from, target), (to, source)] {
-                nodes.report_snapshot(endpoint, SnapshotReport::Progress { peer, id, bytes });
+                processes.report_snapshot(endpoint, SnapshotReport::Progress { peer, id, bytes });
             }
         }
-        let env = nodes.env();
+        let env = processes.env();
         env.transfers[slot] = Some(transfer);
         env.schedule_next_piece(slot);
-        nodes.run_or_schedule(from)?;
-        return nodes.run_or_schedule(to);
+        processes.run_or_schedule(from)?;
+        return processes.run_or_schedule(to);
     }
     let manifest = transfer.file.manifest.clone();
     env.trace_event(Some(to), || {
@@ -154,8 +163,8 @@ pub(super) fn advance(nodes: &mut dyn Processes, slot: u32) -> Result<(), Violat
             manifest,
         }
     };
-    nodes.report_snapshot(to, report);
-    nodes.run_or_schedule(to)
+    processes.report_snapshot(to, report);
+    processes.run_or_schedule(to)
 }
 
 impl Environment {

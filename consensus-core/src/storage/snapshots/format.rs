@@ -64,15 +64,15 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    /// `direct` is a handle to the same file for direct I/O, if that is available.
+    /// `direct_file` is a handle to the same file for direct I/O, if that is available.
     pub(super) fn new(
-        (file, direct): (&'a dyn LogFile, Option<Box<dyn LogFile>>),
+        (file, direct_file): (&'a dyn LogFile, Option<Box<dyn LogFile>>),
         path: &'a Path,
         avoided_lengths: Vec<u64>,
     ) -> Self {
         Self {
             file,
-            direct: Appender::new(direct, &[]),
+            direct: Appender::new(direct_file, &[]),
             path,
             avoided_lengths,
             buffer: Vec::new(),
@@ -369,29 +369,31 @@ impl Scanner {
         }
     }
 
-    /// Reads the next `count` bytes. Rejects a length that extends past the end of the file.
-    fn read_bytes(&mut self, count: usize) -> Result<Bytes, SnapshotError> {
-        let end = self.offset + count as u64;
+    /// Reads the next `len` bytes. Rejects a length that extends past the end of the file.
+    fn read_bytes(&mut self, len: usize) -> Result<Bytes, SnapshotError> {
+        let end = self.offset + len as u64;
         if end > self.length {
             return Err(self.damage_error(self.offset, "it ends too early"));
         }
-        if count >= READ_BUFFER_BYTES {
-            let mut bytes = vec![0; count];
+        if len >= READ_BUFFER_BYTES {
+            let mut bytes = vec![0; len];
             self.read_exact_at(&mut bytes, self.offset)?;
             self.offset = end;
             return Ok(bytes.into());
         }
         if self.offset < self.buffered_range.start || end > self.buffered_range.end {
-            let size = (self.length - self.offset).min(READ_BUFFER_BYTES as u64) as usize;
+            let fill_len = (self.length - self.offset).min(READ_BUFFER_BYTES as u64) as usize;
             let mut buffer = core::mem::take(&mut self.buffer);
-            buffer.resize(size, 0);
+            buffer.resize(fill_len, 0);
             self.read_exact_at(&mut buffer, self.offset)?;
-            self.buffered_range = self.offset..self.offset + size as u64;
+            self.buffered_range = self.offset..self.offset + fill_len as u64;
             self.buffer = buffer;
         }
-        let from = (self.offset - self.buffered_range.start) as usize;
+        let buffer_offset = (self.offset - self.buffered_range.start) as usize;
         self.offset = end;
-        Ok(Bytes::copy_from_slice(&self.buffer[from..from + count]))
+        Ok(Bytes::copy_from_slice(
+            &self.buffer[buffer_offset..buffer_offset + len],
+        ))
     }
 
     fn read_exact_at(&self, mut bytes: &mut [u8], mut offset: u64) -> Result<(), SnapshotError> {

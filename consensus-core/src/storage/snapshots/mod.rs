@@ -63,9 +63,9 @@ fn next_store_number() -> u64 {
         return OPEN_COUNT.fetch_add(1, Relaxed);
     };
     // The counter would depend on the other simulations in this process.
-    let mut number = [0; 8];
-    process.fill_random(&mut number);
-    u64::from_le_bytes(number)
+    let mut random_bytes = [0; 8];
+    process.fill_random(&mut random_bytes);
+    u64::from_le_bytes(random_bytes)
 }
 
 /// The extensions of incomplete files.
@@ -75,7 +75,7 @@ const INCOMING_EXTENSION: &str = "arriving";
 const COMPLETE_EXTENSION: &str = "snapshot";
 
 /// Files up to this size are verified when the store is opened.
-const VERIFIED_ON_OPEN_MAX: u64 = 4 << 20;
+const VERIFIED_ON_OPEN_BYTES_MAX: u64 = 4 << 20;
 
 /// A directory of snapshots. Every method may block on the disk.
 pub struct SnapshotStore {
@@ -120,7 +120,7 @@ struct StoredSnapshot {
     origin: Origin,
     /// How often the snapshot was received, less the times that the log has ignored it. A count is
     /// needed because a second delivery may be on its way to the log when the first is ignored.
-    deliveries: u64,
+    delivery_count: u64,
     /// The file's size when it was last seen intact.
     size: Option<u64>,
     /// Held by every reader of the file.
@@ -130,7 +130,7 @@ struct StoredSnapshot {
 impl StoredSnapshot {
     /// Whether the log cannot adopt this snapshot unless it is received again.
     fn is_ignored(&self) -> bool {
-        self.origin == Origin::Received && self.deliveries == 0
+        self.origin == Origin::Received && self.delivery_count == 0
     }
 
     /// Whether the file is corrupt or unreadable.
@@ -171,7 +171,7 @@ impl SnapshotStore {
         dir: &Path,
         cluster: ClusterId,
     ) -> Result<Self, SnapshotError> {
-        let existed = Files(&*files).list(dir).is_ok();
+        let dir_existed = Files(&*files).list(dir).is_ok();
         Files(&*files)
             .create_dir(dir)
             .map_err(io_error("create", dir))?;
@@ -189,8 +189,8 @@ impl SnapshotStore {
             match name.rsplit_once('.') {
                 Some((_, WRITING_EXTENSION | INCOMING_EXTENSION)) => store.delete_incomplete(&path),
                 Some((stem, COMPLETE_EXTENSION)) => {
-                    if let Some(position) = parse_stem(stem) {
-                        store.discover(position, path);
+                    if let Some(index_and_id) = parse_stem(stem) {
+                        store.discover(index_and_id, path);
                     }
                 }
                 _ => {}
@@ -198,7 +198,7 @@ impl SnapshotStore {
         }
         // Make both the directory's entries and the directory itself durable.
         store.files().sync_dir(dir).map_err(io_error("sync", dir))?;
-        let sync_result = store.files().sync_parent(dir, existed);
+        let sync_result = store.files().sync_parent(dir, dir_existed);
         sync_result.map_err(|(parent, error)| io_error("sync", &parent)(error))?;
         Ok(store)
     }
@@ -224,14 +224,14 @@ impl SnapshotStore {
         let readers = Arc::default();
         let size = manifest_result.as_ref().ok().map(|manifest| manifest.size);
         let mut snapshots = self.lock();
-        let earlier_deliveries = snapshots.get(&id).map_or(0, |stored| stored.deliveries);
+        let earlier_deliveries = snapshots.get(&id).map_or(0, |stored| stored.delivery_count);
         let stored = StoredSnapshot {
             path,
             index,
             manifest: manifest_result,
             is_verified,
             origin,
-            deliveries: earlier_deliveries + u64::from(origin == Origin::Received),
+            delivery_count: earlier_deliveries + u64::from(origin == Origin::Received),
             size,
             readers,
         };
@@ -264,7 +264,8 @@ impl SnapshotStore {
     /// Registers a file that was found on opening. Reads only the trailer of a large file.
     fn discover(&self, (index, id): (Index, SnapshotId), path: PathBuf) {
         let opened_file = self.open_scanner(&path).ok();
-        let large_file = opened_file.filter(|scanner| scanner.length() > VERIFIED_ON_OPEN_MAX);
+        let large_file =
+            opened_file.filter(|scanner| scanner.length() > VERIFIED_ON_OPEN_BYTES_MAX);
         let trailer = large_file
             .and_then(Scanner::find_trailer)
             .filter(|m| m.id == id);
@@ -294,7 +295,7 @@ impl SnapshotStore {
         let stored = snapshots.get_mut(&id)?;
         stored.origin = stored.origin.max(origin);
         let manifest = stored.manifest.clone().ok()?;
-        stored.deliveries += u64::from(origin == Origin::Received);
+        stored.delivery_count += u64::from(origin == Origin::Received);
         Some(manifest)
     }
 
@@ -394,24 +395,24 @@ impl SnapshotStore {
         chunks: impl Iterator<Item = Bytes>,
         should_continue: impl Fn() -> bool,
     ) -> Result<Manifest, SnapshotError> {
-        if let Some(stored) = self.claim_intact(manifest.id, Origin::Taken) {
-            return Ok(stored);
+        if let Some(stored_manifest) = self.claim_intact(manifest.id, Origin::Taken) {
+            return Ok(stored_manifest);
         }
         let snapshots = self.lock();
-        let kind = |id: &SnapshotId| (id.is_checkpoint(), id.is_self_contained());
+        let kind_of = |id: &SnapshotId| (id.is_checkpoint(), id.is_self_contained());
         let same_kind = snapshots
             .iter()
-            .filter(|(id, _)| kind(id) == kind(&manifest.id));
+            .filter(|(id, _)| kind_of(id) == kind_of(&manifest.id));
         let mut damaged_snapshots = same_kind.filter(|(_, stored)| stored.is_damaged());
-        let damaged = damaged_snapshots.find(|(_, stored)| stored.index == manifest.index);
-        let damaged = damaged.map(|(id, stored)| (*id, stored.clone()));
+        let damaged_snapshot = damaged_snapshots.find(|(_, stored)| stored.index == manifest.index);
+        let damaged_snapshot = damaged_snapshot.map(|(id, stored)| (*id, stored.clone()));
         drop(snapshots);
         let manifest = &Manifest {
-            id: damaged.as_ref().map_or(manifest.id, |(id, _)| *id),
+            id: damaged_snapshot.as_ref().map_or(manifest.id, |(id, _)| *id),
             ..manifest.clone()
         };
         // The sizes that the corrupt file has or had, which the new file must avoid.
-        let damaged_lengths = damaged.map_or_else(Vec::new, |(_, stored)| {
+        let damaged_lengths = damaged_snapshot.map_or_else(Vec::new, |(_, stored)| {
             let file = self.files().open(&stored.path);
             let length = file.and_then(|file| file.length()).ok();
             stored.size.into_iter().chain(length).collect()
@@ -424,8 +425,8 @@ impl SnapshotStore {
             path: &path,
             is_complete: false,
         };
-        let direct = self.files().open_direct(&path);
-        let result = Writer::new((&*file, direct), &path, damaged_lengths)
+        let direct_file = self.files().open_direct(&path);
+        let result = Writer::new((&*file, direct_file), &path, damaged_lengths)
             .write(self.cluster, manifest, chunks, &should_continue)
             .and_then(|size| {
                 if !should_continue() {
@@ -445,20 +446,20 @@ impl SnapshotStore {
     /// Renames a complete, synced file to its final name and syncs the directory.
     fn publish(
         &self,
-        from: &Path,
+        temp_path: &Path,
         manifest: &Manifest,
         origin: Origin,
     ) -> Result<(), SnapshotError> {
         let path = self.dir.join(file_name(manifest, COMPLETE_EXTENSION));
         self.failed_deletions.cancel(&path);
         self.files()
-            .rename(from, &path)
-            .map_err(io_error("rename", from))?;
+            .rename(temp_path, &path)
+            .map_err(io_error("rename", temp_path))?;
         self.files()
             .sync_dir(&self.dir)
             .map_err(io_error("sync", &self.dir))?;
-        let position = (manifest.index, manifest.id);
-        self.register(position, path, Ok(manifest.clone()), true, origin);
+        let index_and_id = (manifest.index, manifest.id);
+        self.register(index_and_id, path, Ok(manifest.clone()), true, origin);
         Ok(())
     }
 
@@ -522,7 +523,7 @@ impl SnapshotStore {
     #[doc(hidden)]
     pub fn mark_ignored(&self, id: SnapshotId) {
         if let Some(stored) = self.lock().get_mut(&id) {
-            stored.deliveries = stored.deliveries.saturating_sub(1);
+            stored.delivery_count = stored.delivery_count.saturating_sub(1);
         }
     }
 
@@ -595,8 +596,10 @@ impl SnapshotStore {
         let obsolete: Vec<PathBuf> = {
             let mut snapshots = self.lock();
             let full_snapshots = snapshots.iter().filter(|(id, _)| !id.is_checkpoint());
-            let retained = full_snapshots.map(|(id, stored)| (stored.index, *id)).max();
-            let retained = retained.filter(|_| Arc::strong_count(&self.retainers) > 1);
+            let retained_full_snapshot =
+                full_snapshots.map(|(id, stored)| (stored.index, *id)).max();
+            let retained_full_snapshot =
+                retained_full_snapshot.filter(|_| Arc::strong_count(&self.retainers) > 1);
             let Some(Ok(current_manifest)) =
                 snapshots.get(&id).map(|stored| stored.manifest.clone())
             else {
@@ -608,12 +611,13 @@ impl SnapshotStore {
                     && stored.index < current_manifest.index
                     && Arc::strong_count(&stored.readers) == 1
             };
-            let (obsolete, remaining) = core::mem::take(&mut *snapshots)
-                .into_iter()
-                .partition::<SortedMap<_, _>, _>(|(id, stored)| {
-                    is_obsolete(stored) && retained != Some((stored.index, *id))
-                });
-            *snapshots = remaining;
+            let (obsolete, remaining_snapshots) =
+                core::mem::take(&mut *snapshots)
+                    .into_iter()
+                    .partition::<SortedMap<_, _>, _>(|(id, stored)| {
+                        is_obsolete(stored) && retained_full_snapshot != Some((stored.index, *id))
+                    });
+            *snapshots = remaining_snapshots;
             obsolete.into_values().map(|stored| stored.path).collect()
         };
         let deletion_results = obsolete
@@ -624,10 +628,10 @@ impl SnapshotStore {
     }
 
     /// Deletes the snapshots that an earlier process completed but never recorded in the log. They
-    /// are newer than `current`, which the log durably refers to, so only the next snapshot would
+    /// are newer than `current_id`, which the log durably refers to, so only the next snapshot would
     /// retire them, and they may occupy its space. The same holds for a second snapshot at the
-    /// index of `current`: a node may both take and receive one there, and the log keeps the first.
-    /// It also holds for a received snapshot that the log, `committed` that far, no longer needs,
+    /// index of `current_id`: a node may both take and receive one there, and the log keeps the first.
+    /// It also holds for a received snapshot that the log, committed to `commit_index`, no longer needs,
     /// or that it has ignored.
     ///
     /// # Errors
@@ -635,25 +639,27 @@ impl SnapshotStore {
     #[doc(hidden)]
     pub fn retire_orphans(
         &self,
-        current: Option<SnapshotId>,
-        committed: Index,
+        current_id: Option<SnapshotId>,
+        commit_index: Index,
     ) -> Result<(), SnapshotError> {
         let mut snapshots = self.lock();
-        let current_index = match current.map(|id| snapshots.get(&id)) {
+        let current_index = match current_id.map(|id| snapshots.get(&id)) {
             None => Index::ZERO,
             Some(Some(stored)) if stored.manifest.is_ok() => stored.index,
             // An orphan may be the only intact copy of the state.
             Some(_) => return Ok(()),
         };
         // Only a snapshot of another kind can replace the current one at its index.
-        let kind = |id: SnapshotId| (id.is_checkpoint(), id.is_self_contained());
+        let kind_of = |id: SnapshotId| (id.is_checkpoint(), id.is_self_contained());
         self.delete_unused(&mut snapshots, |id, stored| {
             let is_duplicate = stored.index == current_index
-                && current.is_some_and(|current| current != *id && kind(current) == kind(*id));
+                && current_id.is_some_and(|current_id| {
+                    current_id != *id && kind_of(current_id) == kind_of(*id)
+                });
             let is_unrecorded = stored.index > current_index
                 && match stored.origin {
                     Origin::Inherited => true,
-                    Origin::Received => stored.index <= committed || stored.is_ignored(),
+                    Origin::Received => stored.index <= commit_index || stored.is_ignored(),
                     Origin::Taken => false,
                 };
             is_duplicate || is_unrecorded

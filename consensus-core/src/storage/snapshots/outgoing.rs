@@ -48,18 +48,18 @@ impl Outgoing {
     /// On an I/O error.
     pub fn read(&self, offset: u64, bytes_max: usize) -> Result<Vec<u8>, SnapshotError> {
         let mut bytes = vec![0; bytes_max.min((self.size.saturating_sub(offset)) as usize)];
-        let mut count = 0;
-        while count < bytes.len() {
+        let mut filled_len = 0;
+        while filled_len < bytes.len() {
             match self
                 .file
-                .read_at(&mut bytes[count..], offset + count as u64)
+                .read_at(&mut bytes[filled_len..], offset + filled_len as u64)
             {
                 Ok(0) => break,
-                Ok(bytes_read) => count += bytes_read,
+                Ok(bytes_read) => filled_len += bytes_read,
                 Err(error) => return Err(io_error("read", &self.path)(error)),
             }
         }
-        bytes.truncate(count);
+        bytes.truncate(filled_len);
         Ok(bytes)
     }
 }

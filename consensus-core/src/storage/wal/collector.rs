@@ -55,7 +55,7 @@ impl RecordCollector {
     pub(super) fn add_frame(
         &mut self,
         group: GroupId,
-        first: Lsn,
+        first_lsn: Lsn,
         bytes: &[u8],
         end_offsets: &[u32],
     ) {
@@ -66,23 +66,23 @@ impl RecordCollector {
             Selection::NewestOfAll(bytes_max) => Some(*bytes_max),
         };
         let records = self.by_group.entry(group).or_default();
-        copy_records(group, first, bytes, end_offsets, records);
+        copy_records(group, first_lsn, bytes, end_offsets, records);
         let Some(bytes_max) = bytes_max else { return };
         let usage = self.usage_by_group.entry(group).or_default();
         usage.bytes += end_offsets.last().map_or(0, |end| *end as usize);
         // Drop in bulk, at twice the limit. Dropping one at a time would shift all other records
         // each time.
         if usage.bytes / 2 > bytes_max {
-            let too_old = records.iter().take_while(|record| {
+            let excess_records = records.iter().take_while(|record| {
                 let is_over_limit = usage.bytes > bytes_max;
                 if is_over_limit {
                     usage.bytes -= record.bytes.len();
                 }
                 is_over_limit
             });
-            let count = too_old.count();
-            usage.last_dropped = records[count - 1].lsn;
-            records.drain(..count);
+            let excess_count = excess_records.count();
+            usage.last_dropped = records[excess_count - 1].lsn;
+            records.drain(..excess_count);
         }
     }
 }
@@ -91,7 +91,7 @@ impl RecordCollector {
 /// segment in memory.
 pub(super) fn copy_records(
     group: GroupId,
-    first: Lsn,
+    first_lsn: Lsn,
     bytes: &[u8],
     end_offsets: &[u32],
     out: &mut Vec<Recovered>,
@@ -102,7 +102,7 @@ pub(super) fn copy_records(
     for (i, end) in end_offsets.iter().enumerate() {
         out.push(Recovered {
             group,
-            lsn: Lsn(first.0 + i as u64),
+            lsn: Lsn(first_lsn.0 + i as u64),
             bytes: bytes.slice(start..*end as usize),
         });
         start = *end as usize;

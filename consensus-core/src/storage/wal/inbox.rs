@@ -177,13 +177,13 @@ impl Inbox {
         drain(&mut inner, commands);
     }
 
-    /// Waits for a forced command, a command that has been queued for `lazy_timeout`, `timer`, an
+    /// Waits for a forced command, a command that has been queued for `lazy_timeout`, `timer_deadline`, an
     /// identity update, or shutdown. Due commands are moved into `commands`, which must be empty.
     pub(super) async fn wait(
         &self,
         commands: &mut Vec<Command>,
         lazy_timeout: Duration,
-        timer: Option<Instant>,
+        timer_deadline: Option<Instant>,
     ) -> WakeReason {
         self.wait_for(|inner| {
             if core::mem::take(&mut inner.needs_identity_update) {
@@ -207,9 +207,9 @@ impl Inbox {
                 drain(inner, commands);
                 return Ok(WakeReason::Work);
             }
-            match [lazy_deadline, timer].into_iter().flatten().min() {
-                Some(next) if next <= now => Ok(WakeReason::Timer),
-                next => Err(next.map(|next| next - now)),
+            match [lazy_deadline, timer_deadline].into_iter().flatten().min() {
+                Some(next_deadline) if next_deadline <= now => Ok(WakeReason::Timer),
+                next_deadline => Err(next_deadline.map(|next_deadline| next_deadline - now)),
             }
         })
         .await

@@ -79,11 +79,11 @@ impl RecordIndex {
         }
     }
 
-    pub(super) fn release(&self, group: GroupId, before: Lsn) {
+    pub(super) fn release(&self, group: GroupId, before_lsn: Lsn) {
         let mut groups = self.lock();
         let index = groups.entry(group).or_default();
-        index.released_before = index.released_before.max(before);
-        let is_released = |extent: &mut Extent| extent.last_lsn < before;
+        index.released_before = index.released_before.max(before_lsn);
+        let is_released = |extent: &mut Extent| extent.last_lsn < before_lsn;
         while index.extents.pop_front_if(is_released).is_some() {}
     }
 
@@ -92,11 +92,11 @@ impl RecordIndex {
         released_before.unwrap_or_default().max(Lsn(1))
     }
 
-    /// The oldest extent with a record from `from` on.
-    fn find(&self, group: GroupId, from: Lsn) -> Option<Extent> {
+    /// The oldest extent with a record from `from_lsn` on.
+    fn find(&self, group: GroupId, from_lsn: Lsn) -> Option<Extent> {
         let groups = self.lock();
         let extents = &groups.get(&group)?.extents;
-        let position = extents.partition_point(|extent| extent.last_lsn < from);
+        let position = extents.partition_point(|extent| extent.last_lsn < from_lsn);
         extents.get(position).cloned()
     }
 }
@@ -112,21 +112,21 @@ impl Reader {
     fn read_bytes(&self, path: &Path, range: &Range<u64>) -> io::Result<Vec<u8>> {
         let file = Files(&*self.files).open(path)?;
         let mut bytes = std::vec![0; (range.end - range.start) as usize];
-        let mut filled = 0;
-        while filled < bytes.len() {
-            match file.read_at(&mut bytes[filled..], range.start + filled as u64)? {
+        let mut filled_len = 0;
+        while filled_len < bytes.len() {
+            match file.read_at(&mut bytes[filled_len..], range.start + filled_len as u64)? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                count => filled += count,
+                bytes_read => filled_len += bytes_read,
             }
         }
         Ok(bytes)
     }
 
-    /// Reads the records of `group` from `from` on in one extent, and verifies their checksums.
+    /// Reads the records of `group` from `from_lsn` on in one extent, and verifies their checksums.
     fn read_extent(
         &self,
         group: GroupId,
-        from: Lsn,
+        from_lsn: Lsn,
         location: &Location,
     ) -> Result<Vec<Recovered>, DiskFailure> {
         let path = self.dir.join(segment_name(location.segment));
@@ -161,7 +161,7 @@ impl Reader {
                 ends,
             } = frame
                 && owner == group
-                && first.0 + ends.len() as u64 > from.0
+                && first.0 + ends.len() as u64 > from_lsn.0
             {
                 copy_records(
                     group,
@@ -172,7 +172,7 @@ impl Reader {
                 );
             }
         }
-        records.retain(|record| record.lsn >= from);
+        records.retain(|record| record.lsn >= from_lsn);
         Ok(records)
     }
 }
@@ -182,13 +182,13 @@ impl RecordReader for Reader {
         self.index.first(group)
     }
 
-    fn read(&self, group: GroupId, from: Lsn) -> Result<Vec<Recovered>, DiskFailure> {
+    fn read(&self, group: GroupId, from_lsn: Lsn) -> Result<Vec<Recovered>, DiskFailure> {
         loop {
-            let from = from.max(self.first(group));
-            let Some(extent) = self.index.find(group, from) else {
+            let from_lsn = from_lsn.max(self.first(group));
+            let Some(extent) = self.index.find(group, from_lsn) else {
                 return Ok(Vec::new());
             };
-            match self.read_extent(group, from, &extent.location) {
+            match self.read_extent(group, from_lsn, &extent.location) {
                 // The extent was released during the read, and its segment may have been deleted.
                 Err(_) if self.first(group) > extent.last_lsn => {}
                 result => return result,

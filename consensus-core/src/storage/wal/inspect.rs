@@ -123,17 +123,17 @@ pub fn inspect(dir: &Path) -> Result<Inspection, OpenError> {
 /// The same as [`inspect`].
 pub fn inspect_on(files: &dyn FileSystem, dir: &Path) -> Result<Inspection, OpenError> {
     let files = Files(files);
-    let names = list_files(files, dir)?;
-    let stored_identity = read_identity(files, dir, &names, None)?;
+    let file_names = list_files(files, dir)?;
+    let stored_identity = read_identity(files, dir, &file_names, None)?;
     let mut segments = BTreeMap::new();
-    let recovery_result = recover(files, dir, &names, stored_identity, &mut |scanned| {
+    let recovery_result = recover(files, dir, &file_names, stored_identity, &mut |scanned| {
         segments.insert(scanned.header.number, segment_report(dir, scanned));
     });
-    let (torn, problem) = match recovery_result {
+    let (torn_tail, problem) = match recovery_result {
         Ok(log) => (log.torn_tail, None),
         Err(problem) => (None, Some(problem)),
     };
-    let numbers = segment_numbers(&names);
+    let numbers = segment_numbers(&file_names);
     for number in &numbers {
         if !segments.contains_key(number)
             && let Some(scanned) = scan_separately(files, dir, *number)
@@ -157,7 +157,7 @@ pub fn inspect_on(files: &dyn FileSystem, dir: &Path) -> Result<Inspection, Open
         disk: stored_identity.disk,
         boot: stored_identity.boot,
         segments: segments.into_values().collect(),
-        torn,
+        torn: torn_tail,
         problem,
     })
 }

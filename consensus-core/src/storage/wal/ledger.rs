@@ -111,7 +111,7 @@ impl Ledger {
     }
 
     /// Records that `first..=last` of `group` are durable in the newest write group.
-    pub(super) fn append(&mut self, group: GroupId, first: Lsn, last_lsn: Lsn) {
+    pub(super) fn append(&mut self, group: GroupId, first_lsn: Lsn, last_lsn: Lsn) {
         self.last_lsns.insert(group, last_lsn);
         self.index.append(group, last_lsn, &self.location);
         let Some(segment) = self.segments.back_mut() else {
@@ -119,7 +119,7 @@ impl Ledger {
         };
         segment.has_records = true;
         let records = segment.groups.entry(group).or_insert(RecordRange {
-            first,
+            first: first_lsn,
             last: last_lsn,
             are_needed: false,
         });
@@ -136,15 +136,15 @@ impl Ledger {
         }
     }
 
-    /// Records a durable release of the records of `group` before `before`. Returns whether the
+    /// Records a durable release of the records of `group` before `before_lsn`. Returns whether the
     /// group has now fulfilled the pending [reclaim request](Self::start_reclaim).
-    pub(super) fn release(&mut self, group: GroupId, before: Lsn) -> bool {
+    pub(super) fn release(&mut self, group: GroupId, before_lsn: Lsn) -> bool {
         let released_before = self.released_before.entry(group).or_default();
-        if before <= *released_before {
+        if before_lsn <= *released_before {
             return false;
         }
-        *released_before = before;
-        self.index.release(group, before);
+        *released_before = before_lsn;
+        self.index.release(group, before_lsn);
         // Find the oldest segment with records that this group still needs. Later segments hold
         // only later records.
         let mut oldest_needed = None;
@@ -152,7 +152,7 @@ impl Ledger {
             let Some(records) = segment.groups.get_mut(&group) else {
                 continue;
             };
-            if records.last >= before {
+            if records.last >= before_lsn {
                 oldest_needed = Some(segment.number);
                 break;
             }
@@ -191,9 +191,9 @@ impl Ledger {
         self.segments.len()
     }
 
-    /// Whether a segment after `number` holds records.
-    pub(super) fn has_records_after(&self, number: u64) -> bool {
-        let mut newer_segments = self.segments.iter().filter(|s| s.number > number);
+    /// Whether a segment after `segment_number` holds records.
+    pub(super) fn has_records_after(&self, segment_number: u64) -> bool {
+        let mut newer_segments = self.segments.iter().filter(|s| s.number > segment_number);
         newer_segments.any(|segment| segment.has_records)
     }
 
@@ -218,7 +218,7 @@ impl Ledger {
         self.deleted_bytes += self.segments.pop_front().map_or(0, |segment| segment.bytes);
     }
 
-    /// Starts a reclaim. Returns the groups that keep more than `limit` segments from being
+    /// Starts a reclaim. Returns the groups that keep more than `segment_limit` segments from being
     /// deleted, each with the LSN before which it should rewrite its live records and then release.
     /// That leaves it `limit / 2` segments. Returns `None` if there are no such groups or a request
     /// is still pending.
@@ -231,10 +231,10 @@ impl Ledger {
     /// earlier. Zero means that the disk is full and any freed space helps.
     pub(super) fn start_reclaim(
         &mut self,
-        limit: usize,
+        segment_limit: usize,
         segment_capacity: usize,
     ) -> Option<BTreeMap<GroupId, Lsn>> {
-        let (limit, spared_segments) = (limit.max(1), limit.max(2) / 2);
+        let (segment_limit, spared_segments) = (segment_limit.max(1), segment_limit.max(2) / 2);
         let segments = self.segments.iter();
         let unneeded_segments = segments
             .take_while(|segment| segment.pin_count == 0)
@@ -252,29 +252,33 @@ impl Ledger {
             // mixed with new records. A replicated log rewrites nothing, because a snapshot
             // replaces its records.
             let newest = self.segments.back().map_or(0, |segment| segment.number);
-            let segments_since =
+            let segments_since_request =
                 usize::try_from(newest - request.newest_segment).unwrap_or(usize::MAX);
             self.live_segments = needed_segments
                 .saturating_sub(spared_segments)
                 .min(request.needed_segments)
-                .min(segments_since);
+                .min(segments_since_request);
         }
         let available_segments = (segment_capacity / 5 * 4).saturating_sub(self.live_segments);
         let max_segments =
-            limit.max(available_segments.min(spared_segments + 2 * self.live_segments));
+            segment_limit.max(available_segments.min(spared_segments + 2 * self.live_segments));
         if self.reclaim_request.is_some() || needed_segments <= max_segments {
             return None;
         }
-        let from_end = |count: usize| self.segments[self.segments.len() - count].number;
+        let segment_number_from_end =
+            |count: usize| self.segments[self.segments.len() - count].number;
         // `last_segment` is the newest segment that must go. Records in `first_spared` and later segments
         // need not be rewritten.
-        let (last_segment, first_spared) = (from_end(limit + 1), from_end(spared_segments));
-        let mut reclaim = BTreeMap::new();
+        let (last_segment, first_spared) = (
+            segment_number_from_end(segment_limit + 1),
+            segment_number_from_end(spared_segments),
+        );
+        let mut reclaim_lsns = BTreeMap::new();
         let old_segments = self.segments.iter();
         for segment in old_segments.take_while(|segment| segment.number <= last_segment) {
             let groups = segment.groups.iter();
             for (group, _) in groups.filter(|(_, records)| records.are_needed) {
-                reclaim
+                reclaim_lsns
                     .entry(*group)
                     .or_insert_with(|| self.first_lsn_from(*group, first_spared));
             }
@@ -282,18 +286,18 @@ impl Ledger {
         self.reclaim_request = Some(ReclaimRequest {
             last_segment,
             needed_segments: needed_segments.saturating_sub(spared_segments),
-            newest_segment: from_end(1),
+            newest_segment: segment_number_from_end(1),
         });
-        Some(reclaim)
+        Some(reclaim_lsns)
     }
 
-    /// The first LSN of `group` in segment `number` or later, or its next LSN if it has no record
+    /// The first LSN of `group` in segment `segment_number` or later, or its next LSN if it has no record
     /// there.
-    fn first_lsn_from(&self, group: GroupId, number: u64) -> Lsn {
+    fn first_lsn_from(&self, group: GroupId, segment_number: u64) -> Lsn {
         let mut newer_segments = self
             .segments
             .iter()
-            .filter(|segment| segment.number >= number);
+            .filter(|segment| segment.number >= segment_number);
         newer_segments
             .find_map(|segment| segment.groups.get(&group).map(|records| records.first))
             .unwrap_or_else(|| self.last_lsn(group).next())
@@ -311,21 +315,21 @@ mod tests {
     #[test]
     fn log_is_rewritten_earlier_when_less_space_is_free() {
         let segments_at_reclaim = |segment_capacity| {
-            let (mut ledger, mut last) = (Ledger::default(), 0);
+            let (mut ledger, mut last_number) = (Ledger::default(), 0);
             let mut write = |ledger: &mut Ledger, count| {
                 for _ in 0..count {
-                    last += 1;
-                    ledger.add_segment(last, 1);
-                    ledger.append(GROUP, Lsn(last), Lsn(last));
+                    last_number += 1;
+                    ledger.add_segment(last_number, 1);
+                    ledger.append(GROUP, Lsn(last_number), Lsn(last_number));
                 }
             };
             write(&mut ledger, 42);
             // Forty segments are rewritten.
-            let before = ledger
+            let reclaim_before = ledger
                 .start_reclaim(4, segment_capacity)
                 .expect("it is long")[&GROUP];
             write(&mut ledger, 40);
-            ledger.release(GROUP, before);
+            ledger.release(GROUP, reclaim_before);
             while ledger.deletable_segment().is_some() {
                 ledger.remove_oldest();
             }
@@ -356,10 +360,10 @@ mod tests {
                 ledger.add_segment(step / 7, 1);
             }
             let group = GroupId(draw(9) as u32);
-            let last = ledger.last_lsn(group);
+            let last_lsn = ledger.last_lsn(group);
             if draw(3) > 0 {
-                ledger.append(group, last.next(), Lsn(last.0 + 1 + draw(3)));
-            } else if ledger.release(group, Lsn(last.0 + 1 - draw(4).min(last.0))) {
+                ledger.append(group, last_lsn.next(), Lsn(last_lsn.0 + 1 + draw(3)));
+            } else if ledger.release(group, Lsn(last_lsn.0 + 1 - draw(4).min(last_lsn.0))) {
                 requests.remove(&group);
             }
             while ledger.deletable_segment().is_some() {
@@ -368,16 +372,16 @@ mod tests {
             if let Some(groups) = ledger.start_reclaim(4, usize::MAX) {
                 (requests, request_count) = (groups, request_count + 1);
             }
-            let until = ledger.reclaim_request.map(|request| request.last_segment);
+            let last_reclaimed_segment = ledger.reclaim_request.map(|request| request.last_segment);
             let mut pinning_groups = BTreeSet::new();
             for segment in &ledger.segments {
                 let groups = segment.groups.iter();
-                let needed =
+                let needing_groups =
                     groups.filter(|(group, usage)| usage.last >= ledger.released_before(**group));
-                let needed: Vec<_> = needed.map(|(group, _)| *group).collect();
-                assert_eq!(segment.pin_count, needed.len());
-                if Some(segment.number) <= until {
-                    pinning_groups.extend(needed);
+                let needing_groups: Vec<_> = needing_groups.map(|(group, _)| *group).collect();
+                assert_eq!(segment.pin_count, needing_groups.len());
+                if Some(segment.number) <= last_reclaimed_segment {
+                    pinning_groups.extend(needing_groups);
                 }
             }
             assert!(

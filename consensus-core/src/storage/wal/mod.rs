@@ -207,11 +207,17 @@ impl Wal {
     /// When [`Options::segment_bytes`] is out of its range.
     pub fn open(
         dir: &Path,
-        expected: Identity,
+        expected_identity: Identity,
         options: Options,
         completion: impl Completion,
     ) -> Result<Opened, OpenError> {
-        Self::open_on(platform::files(), dir, expected, options, completion)
+        Self::open_on(
+            platform::files(),
+            dir,
+            expected_identity,
+            options,
+            completion,
+        )
     }
 
     /// Like [`Wal::open`], on any file system.
@@ -222,14 +228,21 @@ impl Wal {
     /// # Panics
     /// As [`Wal::open`].
     pub fn open_on(
-        files: Arc<dyn FileSystem>,
+        file_system: Arc<dyn FileSystem>,
         dir: &Path,
-        expected: Identity,
+        expected_identity: Identity,
         options: Options,
         completion: impl Completion,
     ) -> Result<Opened, OpenError> {
         let completion = Box::new(completion);
-        Self::open_with_selection(files, dir, expected, options, completion, Selection::All)
+        Self::open_with_selection(
+            file_system,
+            dir,
+            expected_identity,
+            options,
+            completion,
+            Selection::All,
+        )
     }
 
     /// Like [`Wal::open_on`], for a log that may not fit into memory. The records are returned by
@@ -242,17 +255,23 @@ impl Wal {
     /// # Panics
     /// As [`Wal::open`].
     pub fn open_within(
-        files: Arc<dyn FileSystem>,
+        file_system: Arc<dyn FileSystem>,
         dir: &Path,
-        expected: Identity,
+        expected_identity: Identity,
         options: Options,
         completion: impl Completion,
         bytes_max: usize,
     ) -> Result<(Opened, BTreeMap<GroupId, GroupRecords>), OpenError> {
         // The scan keeps up to twice this many bytes of a group.
         let (completion, selection) = (Box::new(completion), Selection::NewestOfAll(bytes_max / 2));
-        let mut opened =
-            Self::open_with_selection(files, dir, expected, options, completion, selection)?;
+        let mut opened = Self::open_with_selection(
+            file_system,
+            dir,
+            expected_identity,
+            options,
+            completion,
+            selection,
+        )?;
         let mut newest_records = BTreeMap::<_, Vec<_>>::new();
         for record in core::mem::take(&mut opened.records) {
             newest_records.entry(record.group).or_default().push(record);
@@ -268,9 +287,9 @@ impl Wal {
     }
 
     fn open_with_selection(
-        files: Arc<dyn FileSystem>,
+        file_system: Arc<dyn FileSystem>,
         dir: &Path,
-        expected: Identity,
+        expected_identity: Identity,
         options: Options,
         completion: Box<dyn Completion>,
         selection: Selection,
@@ -279,7 +298,14 @@ impl Wal {
             (1024..=FILE_BYTES_MAX / 2).contains(&options.segment_bytes),
             "a segment has 2^10 to 2^29 bytes"
         );
-        open::open(files, dir, expected, options, completion, selection)
+        open::open(
+            file_system,
+            dir,
+            expected_identity,
+            options,
+            completion,
+            selection,
+        )
     }
 
     fn new(

@@ -57,7 +57,7 @@ impl Opened {
     pub fn groups(&self) -> impl Iterator<Item = (GroupId, Lsn)> + '_ {
         self.durable_lsns
             .iter()
-            .map(|(group, last)| (*group, *last))
+            .map(|(group, last_lsn)| (*group, *last_lsn))
     }
 
     /// The last durable LSN of `group`, even if that record is released. The next record follows
@@ -109,10 +109,10 @@ fn random_disk_id() -> io::Result<DiskId> {
 #[cfg(target_os = "linux")]
 fn random_bytes() -> io::Result<[u8; 16]> {
     let mut bytes = [0; 16];
-    let mut filled = 0;
-    while filled < bytes.len() {
+    let mut filled_len = 0;
+    while filled_len < bytes.len() {
         let flags = rustix::rand::GetRandomFlags::empty();
-        filled += rustix::rand::getrandom(&mut bytes[filled..], flags)?;
+        filled_len += rustix::rand::getrandom(&mut bytes[filled_len..], flags)?;
     }
     Ok(bytes)
 }
@@ -146,22 +146,22 @@ pub fn format_on(
         }
     };
     let files = Files(files);
-    let existed = files.list(dir).is_ok();
+    let dir_existed = files.list(dir).is_ok();
     files.create_dir(dir).map_err(format_error("create", dir))?;
-    let names = files.list(dir).map_err(format_error("list", dir))?;
+    let file_names = files.list(dir).map_err(format_error("list", dir))?;
     // Ignore the leftovers of an interrupted format, and the `lost+found` of a new ext4 disk.
     let prevents_format =
         |name: &String| ![LOCK_FILE, IDENTITY_TEMP_FILE, LOST_AND_FOUND].contains(&name.as_str());
-    let existing = names.into_iter().find(prevents_format);
-    if let Some(existing) = existing {
+    let existing_name = file_names.into_iter().find(prevents_format);
+    if let Some(existing_name) = existing_name {
         return Err(FormatError::NotEmpty {
             dir: dir.to_owned(),
-            found: existing,
+            found: existing_name,
         });
     }
     // Test the directory sync before creating files, so that a failure leaves it empty.
     files.sync_dir(dir).map_err(format_error("sync", dir))?;
-    let stored = StoredIdentity {
+    let stored_identity = StoredIdentity {
         version: VERSION,
         cluster: identity.cluster,
         node: identity.node,
@@ -171,8 +171,8 @@ pub fn format_on(
         sequence: 0,
     };
     let (temp_path, path) = (dir.join(IDENTITY_TEMP_FILE), dir.join(IDENTITY_FILE));
-    let sync_result = match files.replace(&temp_path, &path, &stored.encode()) {
-        Ok(()) => files.sync_parent(dir, existed),
+    let sync_result = match files.replace(&temp_path, &path, &stored_identity.encode()) {
+        Ok(()) => files.sync_parent(dir, dir_existed),
         Err((Step::Create, error)) => return Err(format_error("create", &temp_path)(error)),
         Err((Step::Write, error)) => return Err(format_error("write", &temp_path)(error)),
         Err((Step::Sync, error)) => return Err(format_error("sync", &temp_path)(error)),
@@ -189,7 +189,7 @@ pub fn format_on(
 pub(super) fn open(
     files: Arc<dyn FileSystem>,
     dir: &Path,
-    expected: Identity,
+    expected_identity: Identity,
     options: Options,
     completion: Box<dyn Completion>,
     selection: Selection,
@@ -197,15 +197,15 @@ pub(super) fn open(
     let file_system = Files(&*files);
     let file_names = list_files(file_system, dir)?;
     // Check before locking, which creates a file: a directory without a log must stay unchanged.
-    read_identity(file_system, dir, &file_names, Some(expected))?;
+    read_identity(file_system, dir, &file_names, Some(expected_identity))?;
     let lock = lock(file_system, dir)?;
     let file_names = list_files(file_system, dir)?;
-    let stored = read_identity(file_system, dir, &file_names, Some(expected))?;
+    let stored_identity = read_identity(file_system, dir, &file_names, Some(expected_identity))?;
     let mut log = recover_selected(
         file_system,
         dir,
         &file_names,
-        stored,
+        stored_identity,
         selection,
         &mut |_| {},
     )?;
@@ -226,7 +226,7 @@ pub(super) fn open(
         )?,
         files,
         dir: dir.to_owned(),
-        identity: stored,
+        identity: stored_identity,
         segment_bytes,
         undeleted_segments: Vec::new(),
         unlinked_segment: None,
@@ -237,14 +237,14 @@ pub(super) fn open(
         leftovers: log.leftover_segments.len(),
     };
     let boot = prepare_boot(&mut log_dir, &log)?;
-    let new_and_previous = create_first_segment(&mut log_dir, &mut log, boot)?;
+    let new_and_previous_segments = create_first_segment(&mut log_dir, &mut log, boot)?;
     let durable_lsns = log.ledger.last_lsns().clone();
     let inbox = Arc::new(Inbox::new());
-    let disk = stored.disk;
-    let (segment, newest) = new_and_previous;
+    let disk = stored_identity.disk;
+    let (segment, previous_segment) = new_and_previous_segments;
     let mut ledger = log.ledger;
-    if let Some(newest) = newest {
-        ledger.truncate_newest(newest.end);
+    if let Some(previous_segment) = previous_segment {
+        ledger.truncate_newest(previous_segment.end);
     }
     ledger.add_segment(segment.number, segment.length);
     inbox.set_usage(
@@ -261,8 +261,8 @@ pub(super) fn open(
         log_dir,
         segment,
         ledger,
-        sequence: newest.map_or(0, |newest| newest.sequence),
-        chain_crc: newest.map_or(0, |newest| newest.chain_crc),
+        sequence: previous_segment.map_or(0, |previous_segment| previous_segment.sequence),
+        chain_crc: previous_segment.map_or(0, |previous_segment| previous_segment.chain_crc),
         state: State::default(),
     };
     let writer = Executor::start(writer).map_err(io_error("start the writer of", dir))?;
@@ -299,8 +299,8 @@ fn lock(files: Files<'_>, dir: &Path) -> Result<Box<dyn Send>, OpenError> {
 /// preallocated, more wait to be released, snapshots need space too, and a small cluster may keep
 /// all its nodes on one file system.
 fn segment_bytes_for(capacity: Option<u64>) -> u64 {
-    let share = capacity.map_or(FILE_BYTES_MAX, |capacity| capacity / 64);
-    share.next_power_of_two().max(64 << 10)
+    let capacity_share = capacity.map_or(FILE_BYTES_MAX, |capacity| capacity / 64);
+    capacity_share.next_power_of_two().max(64 << 10)
 }
 
 /// Whether an intact reserve exists; deletes one that a crash left half created or half used.
@@ -308,11 +308,11 @@ fn segment_bytes_for(capacity: Option<u64>) -> u64 {
 fn recover_reserve(
     files: Files<'_>,
     dir: &Path,
-    names: &[String],
+    file_names: &[String],
     length: u64,
 ) -> Result<bool, OpenError> {
     let path = dir.join(RESERVE_FILE);
-    if !names.iter().any(|name| name == RESERVE_FILE) {
+    if !file_names.iter().any(|name| name == RESERVE_FILE) {
         return Ok(false);
     }
     let is_intact = match files.read_written(&path, FILE_BYTES_MAX) {
@@ -383,13 +383,13 @@ fn rewrite_in_place(file: &dyn LogFile, range: Range<u64>) -> io::Result<()> {
     let mut offset = range.start;
     while offset < range.end {
         let chunk_length = (range.end - offset).min(bytes.len() as u64) as usize;
-        let count = file.read_at(&mut bytes[..chunk_length], offset)?;
-        if count == 0 {
+        let bytes_read = file.read_at(&mut bytes[..chunk_length], offset)?;
+        if bytes_read == 0 {
             // The file was truncated within the last sector's padding.
             return Ok(());
         }
-        write_all(file, &bytes[..count], offset)?;
-        offset += count as u64;
+        write_all(file, &bytes[..bytes_read], offset)?;
+        offset += bytes_read as u64;
     }
     Ok(())
 }
@@ -400,8 +400,8 @@ fn create_first_segment(
     log: &mut RecoveredLog,
     boot: Boot,
 ) -> Result<(super::segment::Segment, Option<NewestSegment>), OpenError> {
-    let stored = log_dir.identity;
-    let newest = log.newest_segment;
+    let stored_identity = log_dir.identity;
+    let newest_segment = log.newest_segment;
     let dir: PathBuf = log_dir.dir.clone();
     // Create the reserve first, so that a segment can still be created if the disk fills up now.
     let mut reserve_result = log_dir.ensure_reserve();
@@ -413,14 +413,14 @@ fn create_first_segment(
         Err(failure) => return Err(to_open_error(&dir, failure)),
     }
     let header = SegmentHeader {
-        cluster: stored.cluster,
-        node: stored.node,
-        disk: stored.disk,
+        cluster: stored_identity.cluster,
+        node: stored_identity.node,
+        disk: stored_identity.disk,
         boot,
-        number: newest.map_or(1, |newest| newest.number + 1),
-        previous_end: newest.map_or(0, |newest| newest.end),
-        sequence: newest.map_or(0, |newest| newest.sequence),
-        chain_crc: newest.map_or(0, |newest| newest.chain_crc),
+        number: newest_segment.map_or(1, |newest_segment| newest_segment.number + 1),
+        previous_end: newest_segment.map_or(0, |newest_segment| newest_segment.end),
+        sequence: newest_segment.map_or(0, |newest_segment| newest_segment.sequence),
+        chain_crc: newest_segment.map_or(0, |newest_segment| newest_segment.chain_crc),
         positions: log.ledger.positions(),
     };
     let mut segment = log_dir
@@ -430,12 +430,12 @@ fn create_first_segment(
         boot,
         segment: header.number,
         sequence: header.sequence,
-        ..stored
+        ..stored_identity
     };
     log_dir
         .activate(&mut segment, identity)
         .map_err(|failure| to_open_error(&dir, failure))?;
-    Ok((segment, newest))
+    Ok((segment, newest_segment))
 }
 
 /// Deletes all released segments. The writer would delete them one by one, but on a full disk it

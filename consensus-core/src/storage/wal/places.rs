@@ -46,12 +46,12 @@ pub fn places(dir: &Path) -> Result<Vec<RecordPlace>, OpenError> {
 /// The same as [`places`].
 pub fn places_on(files: &dyn FileSystem, dir: &Path) -> Result<Vec<RecordPlace>, OpenError> {
     let files = Files(files);
-    let names = list_files(files, dir)?;
-    let stored_identity = read_identity(files, dir, &names, None)?;
+    let file_names = list_files(files, dir)?;
+    let stored_identity = read_identity(files, dir, &file_names, None)?;
     let mut locations = Vec::new();
     // The number of records before the newest write group. These are sealed.
     let mut sealed_count = 0;
-    recover(files, dir, &names, stored_identity, &mut |segment| {
+    recover(files, dir, &file_names, stored_identity, &mut |segment| {
         let file = dir.join(segment_name(segment.header.number));
         // A segment is created only after everything before it has been synced.
         sealed_count = locations.len();

@@ -71,17 +71,18 @@ impl Queue {
             deferred,
             round_robin,
         } = self;
-        let mut bytes = 0;
+        let mut batch_bytes = 0;
         round_robin.retain(|group| {
             let Some(queue) = deferred.get_mut(group) else {
                 return false;
             };
-            let mut budget = GROUP_SHARE_BYTES;
-            while let Some(command) = queue.pop_front_if(|command| command.bytes() <= budget) {
-                budget -= command.bytes();
+            let mut budget_bytes = GROUP_SHARE_BYTES;
+            while let Some(command) = queue.pop_front_if(|command| command.bytes() <= budget_bytes)
+            {
+                budget_bytes -= command.bytes();
                 next_batch.push_back(command);
             }
-            bytes += GROUP_SHARE_BYTES - budget;
+            batch_bytes += GROUP_SHARE_BYTES - budget_bytes;
             let has_more = !queue.is_empty();
             if !has_more {
                 deferred.remove(group);
@@ -92,7 +93,7 @@ impl Queue {
         while let Some(group) = round_robin.pop_front() {
             if let Some(queue) = deferred.get_mut(&group) {
                 if let Some(command) = queue.pop_front() {
-                    bytes += command.bytes();
+                    batch_bytes += command.bytes();
                     next_batch.push_back(command);
                 }
                 match queue.is_empty() {
@@ -100,7 +101,7 @@ impl Queue {
                     false => round_robin.push_back(group),
                 }
             }
-            if bytes >= SYNC_BYTES {
+            if batch_bytes >= SYNC_BYTES {
                 break;
             }
         }
@@ -145,17 +146,18 @@ mod tests {
     fn bulk_writes_of_some_groups_delay_no_record_of_another() {
         const LARGE_BYTES: usize = 1 << 20;
         let mut queue = Queue::default();
-        let bulk = (1..=5).flat_map(|lsn| [1, 2, 3].map(|group| record(group, lsn, LARGE_BYTES)));
-        queue.extend(bulk.chain([record(4, 1, 100)]));
-        let mut written = BTreeMap::<u32, Vec<u64>>::new();
-        for number in 0.. {
+        let bulk_records =
+            (1..=5).flat_map(|lsn| [1, 2, 3].map(|group| record(group, lsn, LARGE_BYTES)));
+        queue.extend(bulk_records.chain([record(4, 1, 100)]));
+        let mut written_lsns = BTreeMap::<u32, Vec<u64>>::new();
+        for sync_number in 0.. {
             if queue.is_empty() {
                 break;
             }
             // Arrives while the others are waiting.
-            let is_busy = number < 3;
+            let is_busy = sync_number < 3;
             if is_busy {
-                queue.extend([record(4, number + 2, 100)].into_iter());
+                queue.extend([record(4, sync_number + 2, 100)].into_iter());
             }
             let (records, bytes) = sync(&mut queue);
             assert!(bytes <= SYNC_BYTES + LARGE_BYTES, "{bytes} bytes");
@@ -163,7 +165,7 @@ mod tests {
                 assert!(records.iter().any(|(group, _)| *group == 4), "{records:?}");
             }
             for (group, lsn) in records {
-                written.entry(group).or_default().push(lsn);
+                written_lsns.entry(group).or_default().push(lsn);
             }
         }
         let lsns_up_to = |last: u64| (1..=last).collect::<Vec<_>>();
@@ -173,7 +175,7 @@ mod tests {
             (3, lsns_up_to(5)),
             (4, lsns_up_to(4)),
         ];
-        assert_eq!(written, expected.into());
+        assert_eq!(written_lsns, expected.into());
     }
 
     #[test]
@@ -186,14 +188,14 @@ mod tests {
             ]
             .into_iter(),
         );
-        let mut large_groups = Vec::new();
+        let mut large_records = Vec::new();
         for lsn in 1..=2 {
             queue.extend((3..=70).map(|group| record(group, lsn, GROUP_SHARE_BYTES)));
             let (records, bytes) = sync(&mut queue);
             assert!(bytes > SYNC_BYTES);
-            large_groups.extend(records.into_iter().filter(|(group, _)| *group < 3));
+            large_records.extend(records.into_iter().filter(|(group, _)| *group < 3));
         }
-        assert_eq!(large_groups, [(1, 1), (2, 1)]);
+        assert_eq!(large_records, [(1, 1), (2, 1)]);
     }
 
     #[test]
@@ -202,10 +204,10 @@ mod tests {
         queue.extend((1..=3).map(|lsn| record(1, lsn, SYNC_BYTES)));
         queue.select_batch(true);
         queue.extend([record(1, 4, 1)].into_iter());
-        let mut written = Vec::new();
+        let mut written_records = Vec::new();
         while !queue.is_empty() {
-            written.extend(sync(&mut queue).0);
+            written_records.extend(sync(&mut queue).0);
         }
-        assert_eq!(written, [(1, 1), (1, 2), (1, 3), (1, 4)]);
+        assert_eq!(written_records, [(1, 1), (1, 2), (1, 3), (1, 4)]);
     }
 }

@@ -31,8 +31,8 @@ struct GroupRead {
 /// The records of each group, or else a group whose expected last record is missing, with that LSN.
 type ReadResult = Result<BTreeMap<GroupId, GroupRead>, (GroupId, Lsn)>;
 
-/// Reads the unreleased records of `group`, up to `last`, from a log that this process has open.
-/// This lets a replica restart while other groups keep writing. All records up to `last` must be
+/// Reads the unreleased records of `group`, up to `last_lsn`, from a log that this process has open.
+/// This lets a replica restart while other groups keep writing. All records up to `last_lsn` must be
 /// durable, and the group must not write in the meantime. Scans the whole log.
 ///
 /// # Errors
@@ -41,9 +41,9 @@ pub fn read_group(
     files: &dyn FileSystem,
     dir: &Path,
     group: GroupId,
-    last: Lsn,
+    last_lsn: Lsn,
 ) -> Result<Vec<Recovered>, OpenError> {
-    let last_lsns = BTreeMap::from([(group, last)]);
+    let last_lsns = BTreeMap::from([(group, last_lsn)]);
     let by_group = read_durable(files, dir, &last_lsns, usize::MAX)?;
     Ok(flatten_records(by_group))
 }
@@ -78,9 +78,9 @@ pub fn read_unwritten_group(
     files: &dyn FileSystem,
     dir: &Path,
     group: GroupId,
-    last: Lsn,
+    last_lsn: Lsn,
 ) -> Result<Vec<Recovered>, OpenError> {
-    let last_lsns = BTreeMap::from([(group, last)]);
+    let last_lsns = BTreeMap::from([(group, last_lsn)]);
     match read_with_retries(files, dir, &last_lsns, usize::MAX, false)? {
         Ok(by_group) => Ok(flatten_records(by_group)),
         Err(_) => Err(OpenError::Full { dir: dir.into() }),
@@ -130,14 +130,14 @@ fn read_durable(
     last_lsns: &BTreeMap<GroupId, Lsn>,
     bytes_max: usize,
 ) -> Result<BTreeMap<GroupId, GroupRead>, OpenError> {
-    let missing_record_error = |lost| Damage {
+    let missing_record_error = |lost_record| Damage {
         file: dir.into(),
         offset: 0,
         what: "records that were acknowledged are not there".into(),
-        lost: Some(lost),
+        lost: Some(lost_record),
     };
     read_with_retries(files, dir, last_lsns, bytes_max, true)?
-        .map_err(|lost| missing_record_error(lost).into())
+        .map_err(|lost_record| missing_record_error(lost_record).into())
 }
 
 /// Reads the log, retrying on errors. With `must_be_complete`, also retries when a last record is
@@ -166,9 +166,9 @@ fn read_with_retries(
             &mut |_| {},
         )?;
         let mut by_group = BTreeMap::new();
-        for (group, last) in last_lsns {
-            if log.ledger.last_lsn(*group) < *last {
-                return Ok(Err((*group, *last)));
+        for (group, last_lsn) in last_lsns {
+            if log.ledger.last_lsn(*group) < *last_lsn {
+                return Ok(Err((*group, *last_lsn)));
             }
             let first_unreleased = log.ledger.released_before(*group).max(Lsn(1));
             let group_records = GroupRead {
@@ -181,7 +181,7 @@ fn read_with_retries(
     };
     let mut result = attempt();
     for _ in 1..ATTEMPTS_MAX {
-        if matches!(&result, Ok(found) if found.is_ok() || !must_be_complete) {
+        if matches!(&result, Ok(read_result) if read_result.is_ok() || !must_be_complete) {
             break;
         }
         thread::sleep(RETRY_DELAY);

@@ -66,17 +66,17 @@ pub(super) struct NewestSegment {
     pub(super) boot: crate::Boot,
 }
 
-/// Reads the identity file and checks it against `expected`. Without `expected`, any cluster and
+/// Reads the identity file and checks it against `expected_identity`. Without `expected_identity`, any cluster and
 /// node are accepted.
 pub(super) fn read_identity(
     files: Files<'_>,
     dir: &Path,
-    names: &[String],
-    expected: Option<Identity>,
+    file_names: &[String],
+    expected_identity: Option<Identity>,
 ) -> Result<StoredIdentity, OpenError> {
     let file = dir.join(IDENTITY_FILE);
-    if !names.iter().any(|name| name == IDENTITY_FILE) {
-        if names.iter().any(|name| segment_number(name).is_some()) {
+    if !file_names.iter().any(|name| name == IDENTITY_FILE) {
+        if file_names.iter().any(|name| segment_number(name).is_some()) {
             let description = "the log has segments but no identity file";
             return Err(Damage::new(file, 0, description).into());
         }
@@ -87,7 +87,7 @@ pub(super) fn read_identity(
     let bytes = files
         .read(&file, FILE_BYTES_MAX)
         .map_err(io_error("read", &file))?;
-    let stored = StoredIdentity::decode(&bytes).map_err(|flaw| match flaw {
+    let stored_identity = StoredIdentity::decode(&bytes).map_err(|flaw| match flaw {
         Flaw::Version(version) => OpenError::Version {
             file: file.clone(),
             found: version,
@@ -95,16 +95,29 @@ pub(super) fn read_identity(
         },
         Flaw::Corrupt(_) | Flaw::InvalidContent(_) => flaw_to_error(&file, 0, flaw),
     })?;
-    if let Some(expected) = expected {
-        check_equal(&file, "cluster", &expected.cluster, &stored.cluster)?;
-        check_equal(&file, "node", &expected.node, &stored.node)?;
+    if let Some(expected_identity) = expected_identity {
+        check_equal(
+            &file,
+            "cluster",
+            &expected_identity.cluster,
+            &stored_identity.cluster,
+        )?;
+        check_equal(
+            &file,
+            "node",
+            &expected_identity.node,
+            &stored_identity.node,
+        )?;
     }
-    Ok(stored)
+    Ok(stored_identity)
 }
 
-/// The segment numbers among the file `names`, in ascending order.
-pub(super) fn segment_numbers(names: &[String]) -> Vec<u64> {
-    let mut numbers: Vec<u64> = names.iter().filter_map(|n| segment_number(n)).collect();
+/// The segment numbers among `file_names`, in ascending order.
+pub(super) fn segment_numbers(file_names: &[String]) -> Vec<u64> {
+    let mut numbers: Vec<u64> = file_names
+        .iter()
+        .filter_map(|n| segment_number(n))
+        .collect();
     numbers.sort_unstable();
     numbers
 }
@@ -113,24 +126,32 @@ pub(super) fn segment_numbers(names: &[String]) -> Vec<u64> {
 pub(super) fn recover(
     files: Files<'_>,
     dir: &Path,
-    names: &[String],
-    stored: StoredIdentity,
+    file_names: &[String],
+    stored_identity: StoredIdentity,
     visit: &mut dyn FnMut(&ScannedSegment),
 ) -> Result<RecoveredLog, OpenError> {
-    recover_selected(files, dir, names, stored, Selection::Nothing, visit)
+    recover_selected(
+        files,
+        dir,
+        file_names,
+        stored_identity,
+        Selection::Nothing,
+        visit,
+    )
 }
 
 /// Like [`recover`], but keeps the records in `selection` in memory.
 pub(super) fn recover_selected(
     files: Files<'_>,
     dir: &Path,
-    names: &[String],
-    stored: StoredIdentity,
+    file_names: &[String],
+    stored_identity: StoredIdentity,
     selection: Selection,
     visit: &mut dyn FnMut(&ScannedSegment),
 ) -> Result<RecoveredLog, OpenError> {
-    let (mut validator, numbers) = Validator::new(files, dir, names, stored, selection);
-    validator.validate_segments(&numbers, visit)?;
+    let (mut validator, segment_numbers) =
+        Validator::new(files, dir, file_names, stored_identity, selection);
+    validator.validate_segments(&segment_numbers, visit)?;
     validator.finish()
 }
 
@@ -142,12 +163,13 @@ pub(super) fn recover_selected(
 pub(super) fn recover_damaged(
     files: Files<'_>,
     dir: &Path,
-    names: &[String],
-    stored: StoredIdentity,
+    file_names: &[String],
+    stored_identity: StoredIdentity,
     selection: Selection,
 ) -> Result<RecoveredLog, OpenError> {
-    let (mut validator, numbers) = Validator::new(files, dir, names, stored, selection);
-    match validator.validate_segments(&numbers, &mut |_| {}) {
+    let (mut validator, segment_numbers) =
+        Validator::new(files, dir, file_names, stored_identity, selection);
+    match validator.validate_segments(&segment_numbers, &mut |_| {}) {
         Ok(()) | Err(OpenError::Damaged(_) | OpenError::Io { .. }) => validator.without_released(),
         Err(error) => Err(error),
     }
@@ -174,11 +196,11 @@ impl<'a> Validator<'a> {
     fn new(
         files: Files<'a>,
         dir: &'a Path,
-        names: &[String],
-        stored: StoredIdentity,
+        file_names: &[String],
+        stored_identity: StoredIdentity,
         selection: Selection,
     ) -> (Self, Vec<u64>) {
-        let mut leftover_segments = segment_numbers(names);
+        let mut leftover_segments = segment_numbers(file_names);
         // A crash while released segments are being deleted may leave any subset of them. The log
         // is the consecutive range of segments that ends with the newest.
         let consecutive_count = leftover_segments
@@ -188,10 +210,10 @@ impl<'a> Validator<'a> {
             .take_while(|(newer, older)| **newer == **older + 1)
             .count()
             + 1;
-        let numbers =
+        let log_segments =
             leftover_segments.split_off(leftover_segments.len().saturating_sub(consecutive_count));
         let log = RecoveredLog {
-            identity: stored,
+            identity: stored_identity,
             newest_segment: None,
             records: RecordCollector::new(selection),
             ledger: Ledger::default(),
@@ -204,36 +226,38 @@ impl<'a> Validator<'a> {
             log,
             base_lsns: Vec::new(),
         };
-        (validator, numbers)
+        (validator, log_segments)
     }
 
     /// Validates the segments in order. After an error, `self.log` holds the prefix before it.
     fn validate_segments(
         &mut self,
-        numbers: &[u64],
+        segment_numbers: &[u64],
         visit: &mut dyn FnMut(&ScannedSegment),
     ) -> Result<(), OpenError> {
         // Stay one segment behind, because a segment's end is recorded in its successor's header.
-        let mut pending: Option<LoadedSegment> = None;
-        for number in numbers {
-            let next = match self.load(*number) {
-                Ok(next) => next,
+        let mut pending_segment: Option<LoadedSegment> = None;
+        for number in segment_numbers {
+            let next_segment = match self.load(*number) {
+                Ok(next_segment) => next_segment,
                 Err(error) => {
-                    if let Some(loaded) = pending {
+                    if let Some(loaded_segment) = pending_segment {
                         // Collect the previous segment's records but ignore its result, which would
                         // only say that its successor is missing.
-                        let _ = self.validate_segment(loaded, None, visit);
+                        let _ = self.validate_segment(loaded_segment, None, visit);
                     }
                     return Err(error);
                 }
             };
-            if let Some(loaded) = pending.replace(next) {
-                let successor = pending.as_ref().map(|next| &next.header);
-                self.validate_segment(loaded, successor, visit)?;
+            if let Some(loaded_segment) = pending_segment.replace(next_segment) {
+                let successor = pending_segment
+                    .as_ref()
+                    .map(|next_segment| &next_segment.header);
+                self.validate_segment(loaded_segment, successor, visit)?;
             }
         }
-        match pending {
-            Some(loaded) => self.validate_segment(loaded, None, visit),
+        match pending_segment {
+            Some(loaded_segment) => self.validate_segment(loaded_segment, None, visit),
             None => Ok(()),
         }
     }
@@ -250,10 +274,10 @@ impl<'a> Validator<'a> {
             .map_err(io_error("read", &file))?;
         let (header, seed) =
             SegmentHeader::decode(&bytes).map_err(|flaw| flaw_to_error(&file, 0, flaw))?;
-        let stored = &self.log.identity;
-        check_equal(&file, "cluster", &stored.cluster, &header.cluster)?;
-        check_equal(&file, "node", &stored.node, &header.node)?;
-        check_equal::<DiskId>(&file, "disk", &stored.disk, &header.disk)?;
+        let stored_identity = &self.log.identity;
+        check_equal(&file, "cluster", &stored_identity.cluster, &header.cluster)?;
+        check_equal(&file, "node", &stored_identity.node, &header.node)?;
+        check_equal::<DiskId>(&file, "disk", &stored_identity.disk, &header.disk)?;
         if header.number != number {
             let reason = format!("it was written as segment {}", header.number);
             return Err(OpenError::OlderCopy { file, why: reason });
@@ -269,25 +293,25 @@ impl<'a> Validator<'a> {
     /// Validates one segment. `successor` is the header of its successor, if it has one.
     fn validate_segment(
         &mut self,
-        mut loaded: LoadedSegment,
+        mut loaded_segment: LoadedSegment,
         successor: Option<&SegmentHeader>,
         visit: &mut dyn FnMut(&ScannedSegment),
     ) -> Result<(), OpenError> {
-        let file = self.path(loaded.header.number);
-        let length = loaded.bytes.len() as u64;
+        let file = self.path(loaded_segment.header.number);
+        let length = loaded_segment.bytes.len() as u64;
         if let Some(successor) = successor {
             // Ignore any bytes that a truncated tail or a full disk left after the recorded end.
             let end = usize::try_from(successor.previous_end).unwrap_or(usize::MAX);
-            loaded.bytes.truncate(end);
+            loaded_segment.bytes.truncate(end);
         }
         let segment = ScannedSegment {
             scan: scan(
-                &loaded.bytes,
-                loaded.written_len,
-                &loaded.header,
-                loaded.seed,
+                &loaded_segment.bytes,
+                loaded_segment.written_len,
+                &loaded_segment.header,
+                loaded_segment.seed,
             ),
-            header: loaded.header,
+            header: loaded_segment.header,
             length,
         };
         visit(&segment);
@@ -300,7 +324,11 @@ impl<'a> Validator<'a> {
                 .ledger
                 .release(position.group, position.released_before);
         }
-        self.collect_records(&file, &segment.scan, (&loaded.bytes, loaded.seed))?;
+        self.collect_records(
+            &file,
+            &segment.scan,
+            (&loaded_segment.bytes, loaded_segment.seed),
+        )?;
         match successor {
             Some(successor) => self.check_successor(&file, &segment, successor)?,
             None => self.check_tail(&file, &segment)?,
@@ -351,20 +379,20 @@ impl<'a> Validator<'a> {
                         payload_offset,
                         ends,
                     } => {
-                        let Some(count) = ends.last().map(|_| ends.len() as u64) else {
+                        let Some(record_count) = ends.last().map(|_| ends.len() as u64) else {
                             continue;
                         };
-                        let expected = self.log.ledger.last_lsn(*group).next();
-                        if *first != expected {
+                        let expected_lsn = self.log.ledger.last_lsn(*group).next();
+                        if *first != expected_lsn {
                             let description =
                                 format!("record {first} of group {group} follows a gap");
                             let mut damage =
                                 Damage::new(file.to_owned(), write_group.offset, &description);
-                            damage.lost = Some((*group, expected));
+                            damage.lost = Some((*group, expected_lsn));
                             return Err(damage.into());
                         }
-                        let last = Lsn(first.0 + count - 1);
-                        self.log.ledger.append(*group, *first, last);
+                        let last_lsn = Lsn(first.0 + record_count - 1);
+                        self.log.ledger.append(*group, *first, last_lsn);
                         let bytes = &bytes[*payload_offset as usize..];
                         self.log.records.add_frame(*group, *first, bytes, ends);
                     }
@@ -448,26 +476,31 @@ impl<'a> Validator<'a> {
 
     /// Checks that neither the newest segment nor the identity file is a stale copy.
     fn check_staleness(&self, file: &Path, segment: &ScannedSegment) -> Result<(), OpenError> {
-        let (stored, header) = (&self.log.identity, &segment.header);
-        if header.number == stored.segment && header.boot != stored.boot {
-            let (file, file_boot, log_boot) = if header.boot > stored.boot {
-                (self.dir.join(IDENTITY_FILE), stored.boot, header.boot)
+        let (stored_identity, header) = (&self.log.identity, &segment.header);
+        if header.number == stored_identity.segment && header.boot != stored_identity.boot {
+            let (file, file_boot, log_boot) = if header.boot > stored_identity.boot {
+                (
+                    self.dir.join(IDENTITY_FILE),
+                    stored_identity.boot,
+                    header.boot,
+                )
             } else {
-                (file.to_owned(), header.boot, stored.boot)
+                (file.to_owned(), header.boot, stored_identity.boot)
             };
             let reason = format!("it is of boot {file_boot}, the log of boot {log_boot}");
             return Err(OpenError::OlderCopy { file, why: reason });
         }
         // An interrupted start or segment switch can leave a segment that the identity file does
         // not name yet, but only an empty one.
-        let has_later_records = self.log.ledger.has_records_after(stored.segment);
-        if header.number > stored.segment && (has_later_records || !segment.scan.groups.is_empty())
+        let has_later_records = self.log.ledger.has_records_after(stored_identity.segment);
+        if header.number > stored_identity.segment
+            && (has_later_records || !segment.scan.groups.is_empty())
         {
             return Err(OpenError::OlderCopy {
                 file: self.dir.join(IDENTITY_FILE),
                 why: format!(
                     "it names segment {}, the log goes on to segment {}",
-                    stored.segment, header.number
+                    stored_identity.segment, header.number
                 ),
             });
         }
@@ -500,9 +533,9 @@ impl<'a> Validator<'a> {
     }
 
     fn finish(self) -> Result<RecoveredLog, OpenError> {
-        let stored = &self.log.identity;
-        if self.log.newest_segment.is_none() && stored.segment > 0 {
-            return Err(self.missing_segment_error(stored.segment));
+        let stored_identity = &self.log.identity;
+        if self.log.newest_segment.is_none() && stored_identity.segment > 0 {
+            return Err(self.missing_segment_error(stored_identity.segment));
         }
         self.without_released()
     }
@@ -511,8 +544,8 @@ impl<'a> Validator<'a> {
         let oldest_segment = self.log.ledger.oldest_segment();
         // Every record before the oldest segment must have been released. Otherwise its segment was
         // lost rather than deleted by the writer.
-        for (group, last) in &self.base_lsns {
-            if self.log.ledger.released_before(*group) <= *last {
+        for (group, last_lsn) in &self.base_lsns {
+            if self.log.ledger.released_before(*group) <= *last_lsn {
                 return Err(OpenError::MissingSegment {
                     file: self.path(oldest_segment.saturating_sub(1)),
                     why: "it held records that were not released",
@@ -520,8 +553,8 @@ impl<'a> Validator<'a> {
             }
         }
         for (group, records) in &mut self.log.records.by_group {
-            let released = self.log.ledger.released_before(*group);
-            records.retain(|record| record.lsn >= released);
+            let released_before = self.log.ledger.released_before(*group);
+            records.retain(|record| record.lsn >= released_before);
         }
         Ok(self.log)
     }

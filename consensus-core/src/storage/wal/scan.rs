@@ -188,7 +188,7 @@ mod tests {
         scan(&bytes, bytes.len(), &header, seed)
     }
 
-    fn put(offset: usize, value: u32) -> impl FnOnce(&mut [u8]) {
+    fn overwrite_u32(offset: usize, value: u32) -> impl FnOnce(&mut [u8]) {
         move |bytes| bytes[offset..offset + 4].copy_from_slice(&value.to_le_bytes())
     }
 
@@ -204,7 +204,7 @@ mod tests {
         // kind.
         for offset in [16, 28, 32, 40 + 4, 40 + 12, 40 + 24] {
             for value in [0, 1 << 31, u32::MAX] {
-                let scan = scan_forged(put(offset, value));
+                let scan = scan_forged(overwrite_u32(offset, value));
                 let is_harmless = offset == 32 && value == 0;
                 assert_eq!(
                     scan.stop.is_some(),
@@ -227,9 +227,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn st_16_no_bytes_make_it_panic(garbage in vec(any::<u8>(), 0..2048), keep in 0..600_usize) {
+        fn st_16_no_bytes_make_it_panic(garbage in vec(any::<u8>(), 0..2048), header_len in 0..600_usize) {
             let (header, mut bytes, seed) = empty_segment();
-            bytes.truncate(keep);
+            bytes.truncate(header_len);
             bytes.extend_from_slice(&garbage);
             let _ = SegmentHeader::decode(&bytes);
             let _ = super::super::layout::StoredIdentity::decode(&bytes);

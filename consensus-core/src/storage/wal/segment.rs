@@ -129,8 +129,8 @@ impl LogDir {
         Files(&*self.files)
     }
 
-    /// How many segments the log could have on this file system, given that it has `count` now.
-    pub(super) fn segment_capacity(&self, count: usize) -> usize {
+    /// How many segments the log could have on this file system, given that it has `segment_count` now.
+    pub(super) fn segment_capacity(&self, segment_count: usize) -> usize {
         let free_segments = self
             .files()
             .free_bytes(&self.dir)
@@ -138,7 +138,7 @@ impl LogDir {
         let free_segments = free_segments.map_or(usize::MAX, |free_segments| {
             usize::try_from(free_segments).unwrap_or(usize::MAX)
         });
-        free_segments.saturating_add(count)
+        free_segments.saturating_add(segment_count)
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -153,30 +153,30 @@ impl LogDir {
         header: &SegmentHeader,
         length: u64,
     ) -> Result<Segment, WriteFailure> {
-        let (bytes, seed) = header.encode();
-        let end = bytes.len() as u64;
+        let (header_bytes, seed) = header.encode();
+        let end = header_bytes.len() as u64;
         let length = length.max(self.segment_bytes);
         let temp_path = self.path(SEGMENT_TEMP_FILE);
-        let (from, file) = match self.create_synced_file(&temp_path, &bytes, length) {
+        let (source_path, file) = match self.create_synced_file(&temp_path, &header_bytes, length) {
             Ok(file) => (temp_path, file),
             Err(WriteFailure::Full) => {
                 // A partial file would occupy space that other writes could use.
                 let _ = self.files().remove(&temp_path);
-                self.take_reserve(&bytes)?
+                self.take_reserve(&header_bytes)?
             }
             Err(fatal_failure) => return Err(fatal_failure),
         };
         let path = self.path(&segment_name(header.number));
         // The rename can fail on a full disk: the directory may need space for the longer name.
-        if let Err(failure) = self.rename(&from, &path) {
-            let _ = self.files().remove(&from);
+        if let Err(failure) = self.rename(&source_path, &path) {
+            let _ = self.files().remove(&source_path);
             return Err(failure);
         }
         self.sync_dir()?;
-        let direct = self.files().open_direct(&path);
+        let direct_file = self.files().open_direct(&path);
         Ok(Segment {
             file,
-            direct: Appender::new(direct, &bytes),
+            direct: Appender::new(direct_file, &header_bytes),
             path,
             number: header.number,
             seed,
@@ -227,7 +227,10 @@ impl LogDir {
         Ok(file)
     }
 
-    fn take_reserve(&mut self, bytes: &[u8]) -> Result<(PathBuf, Box<dyn LogFile>), WriteFailure> {
+    fn take_reserve(
+        &mut self,
+        header_bytes: &[u8],
+    ) -> Result<(PathBuf, Box<dyn LogFile>), WriteFailure> {
         if !self.has_reserve {
             return Err(WriteFailure::Full);
         }
@@ -238,7 +241,7 @@ impl LogDir {
             .map_err(fatal_error("open", &path))?;
         file.set_len(self.segment_bytes)
             .map_err(fatal_error("truncate", &path))?;
-        write_all(&*file, bytes, 0).map_err(classify_error("write", &path))?;
+        write_all(&*file, header_bytes, 0).map_err(classify_error("write", &path))?;
         file.sync().map_err(fatal_error("fdatasync", &path))?;
         self.has_reserve = false;
         Ok((path, file))
@@ -310,10 +313,10 @@ impl LogDir {
     ///
     /// A failure only wastes space, so it is not fatal: a full ZFS needs space to delete a file,
     /// and a file on a network share may be in use. Returns the first failure.
-    pub(super) fn delete(&mut self, numbers: &[u64]) -> Option<DeleteFailure> {
+    pub(super) fn delete(&mut self, segment_numbers: &[u64]) -> Option<DeleteFailure> {
         let mut first_failure = None;
         let mut pending_segments = core::mem::take(&mut self.undeleted_segments);
-        pending_segments.extend(numbers);
+        pending_segments.extend(segment_numbers);
         pending_segments.retain(|number| {
             let path = self.path(&segment_name(*number));
             let result = self
@@ -343,8 +346,8 @@ impl LogDir {
     }
 
     /// Like [`delete`](Self::delete), but frees all their space immediately.
-    pub(super) fn delete_now(&mut self, numbers: &[u64]) {
-        self.delete(numbers);
+    pub(super) fn delete_now(&mut self, segment_numbers: &[u64]) {
+        self.delete(segment_numbers);
         self.unlinked_segment = None;
     }
 
@@ -382,8 +385,8 @@ fn write_zeros(file: &dyn LogFile, range: Range<u64>) -> io::Result<()> {
     let zeros = [0; ZERO_CHUNK_BYTES as usize];
     let mut offset = range.start;
     while offset < range.end {
-        let next = (offset / ZERO_CHUNK_BYTES + 1) * ZERO_CHUNK_BYTES;
-        let end = next.min(range.end);
+        let next_boundary = (offset / ZERO_CHUNK_BYTES + 1) * ZERO_CHUNK_BYTES;
+        let end = next_boundary.min(range.end);
         write_all(file, &zeros[..(end - offset) as usize], offset)?;
         offset = end;
     }

@@ -68,7 +68,7 @@ pub(super) struct State {
     queue: Queue,
     write_group: GroupBuffer,
     /// Moving average of the write group size, in bytes.
-    average_bytes: u64,
+    average_write_bytes: u64,
     /// The LSN ranges in the current write group.
     lsn_ranges: Vec<(GroupId, Lsn, Lsn)>,
     releases: Vec<(GroupId, Lsn)>,
@@ -97,9 +97,9 @@ impl State {
         self.write_group.append_spliced(append, splices);
     }
 
-    fn release(&mut self, group: GroupId, before: Lsn) {
-        self.write_group.release(group, before);
-        self.releases.push((group, before));
+    fn release(&mut self, group: GroupId, before_lsn: Lsn) {
+        self.write_group.release(group, before_lsn);
+        self.releases.push((group, before_lsn));
     }
 }
 
@@ -128,27 +128,27 @@ impl Writer {
                 .unsealed_since
                 .map(|written_at| written_at + self.options.seal_after);
             // Segments are left to delete after a crash, or after a release of several at a time.
-            let deletable = self.ledger.deletable_segment();
-            let pause = match self.state.lacks_space {
+            let deletable_segment = self.ledger.deletable_segment();
+            let delete_pause = match self.state.lacks_space {
                 true => URGENT_DELETE_PAUSE,
                 false => self.options.seal_after,
             };
-            let next_delete_at = deletable.map(|_| self.inbox.now() + pause);
-            let timers = [
+            let next_delete_at = deletable_segment.map(|_| self.inbox.now() + delete_pause);
+            let deadlines = [
                 seal_at,
                 self.state.retry_at,
                 next_delete_at,
                 self.state.delete_retry_at,
                 self.state.check_directory_at,
             ];
-            let timer = timers.into_iter().flatten().min();
+            let next_deadline = deadlines.into_iter().flatten().min();
             let lazy_timeout = self.options.lazy_within;
-            let wake = self
+            let wake_reason = self
                 .inbox
-                .wait(&mut self.state.batch, lazy_timeout, timer)
+                .wait(&mut self.state.batch, lazy_timeout, next_deadline)
                 .await;
             self.state.queue.extend(self.state.batch.drain(..));
-            match wake {
+            match wake_reason {
                 WakeReason::Work => self.write_pending().await?,
                 WakeReason::Timer => self.on_timer(seal_at)?,
                 WakeReason::IdentityUpdate => {}
@@ -223,11 +223,11 @@ impl Writer {
                 Some(Command::Rewrite(append)) => {
                     // Append and release share one write group, so a crash leaves either the old
                     // records or the new ones.
-                    let (group, before) = (append.group, append.first);
+                    let (group, before_lsn) = (append.group, append.first);
                     state.append(append, Splices::default());
-                    state.release(group, before);
+                    state.release(group, before_lsn);
                 }
-                Some(Command::Release(group, before)) => state.release(group, before),
+                Some(Command::Release(group, before_lsn)) => state.release(group, before_lsn),
                 None => {}
             }
         }
@@ -237,7 +237,7 @@ impl Writer {
     /// Writes and syncs the buffered write group, retrying while the disk is full. Returns false if
     /// the log is closed first.
     async fn write_and_sync(&mut self, length: u64) -> Result<bool, DiskFailure> {
-        let mut pause = RETRY_DELAY_MIN;
+        let mut retry_delay = RETRY_DELAY_MIN;
         loop {
             // Under load, or on a full disk, the writer does not return to its timers.
             self.check_directory_if_due()?;
@@ -271,8 +271,8 @@ impl Writer {
                 self.state.queue.clear();
                 return Ok(false);
             }
-            self.inbox.pause(pause).await;
-            pause = (2 * pause).min(RETRY_DELAY_MAX);
+            self.inbox.pause(retry_delay).await;
+            retry_delay = (2 * retry_delay).min(RETRY_DELAY_MAX);
             // Released segments are deleted one per write group, so some may still hold the space
             // that this write needs.
             if self.ledger.deletable_segment().is_some() {
@@ -364,9 +364,9 @@ impl Writer {
         // every few small write groups would trigger it, and the whole log would be written twice.
         let zero_ahead_bytes = self.options.zero_ahead;
         // Cap the sample, so that a single checkpoint does not disable zeroing for long.
-        self.state.average_bytes =
-            (63 * self.state.average_bytes + length.min(zero_ahead_bytes / 16)) / 64;
-        let should_zero_ahead = length.max(self.state.average_bytes) < zero_ahead_bytes / 128;
+        self.state.average_write_bytes =
+            (63 * self.state.average_write_bytes + length.min(zero_ahead_bytes / 16)) / 64;
+        let should_zero_ahead = length.max(self.state.average_write_bytes) < zero_ahead_bytes / 128;
         let mut zeros_end = end;
         if end > segment.zeroed_end && end < segment.length && should_zero_ahead {
             zeros_end = (end + zero_ahead_bytes).min(segment.length);
@@ -414,22 +414,22 @@ impl Writer {
     fn acknowledge(&mut self) -> Result<(), DiskFailure> {
         let state = &mut self.state;
         state.acknowledged_lsns.clear();
-        for (group, first, last) in &state.lsn_ranges {
-            self.ledger.append(*group, *first, *last);
-            state.acknowledged_lsns.push((*group, *last));
+        for (group, first_lsn, last_lsn) in &state.lsn_ranges {
+            self.ledger.append(*group, *first_lsn, *last_lsn);
+            state.acknowledged_lsns.push((*group, *last_lsn));
         }
         state.unsealed_since = Some(self.inbox.now());
         self.inbox.reduce_backlog(state.record_bytes);
         for buffer in state.write_group.recycle() {
             self.inbox.recycle_buffer(buffer);
         }
-        for (group, last) in &state.acknowledged_lsns {
-            self.completion.durable(*group, *last);
+        for (group, last_lsn) in &state.acknowledged_lsns {
+            self.completion.durable(*group, *last_lsn);
         }
         // Apply releases only after the sync. Recovery rejects a log that lacks a segment, unless
         // it finds the release of that segment's records.
-        for (group, before) in &state.releases {
-            if self.ledger.release(*group, *before) {
+        for (group, before_lsn) in &state.releases {
+            if self.ledger.release(*group, *before_lsn) {
                 self.inbox.clear_reclaim_request(*group);
             }
         }
@@ -451,9 +451,9 @@ impl Writer {
         if !self.log_dir.shrink_unlinked(bytes_to_free) {
             return Ok(());
         }
-        let mut numbers = Vec::new();
+        let mut segment_numbers = Vec::new();
         while let Some(number) = self.ledger.deletable_segment() {
-            numbers.push(number);
+            segment_numbers.push(number);
             self.ledger.remove_oldest();
             if !self.state.is_disk_full {
                 break;
@@ -463,11 +463,11 @@ impl Writer {
             .state
             .delete_retry_at
             .is_some_and(|deadline| deadline <= self.inbox.now());
-        if numbers.is_empty() && !is_retry_due {
+        if segment_numbers.is_empty() && !is_retry_due {
             return Ok(());
         }
         self.publish_usage();
-        self.delete_segments(&numbers);
+        self.delete_segments(&segment_numbers);
         if self.state.is_disk_full {
             // Only a full disk needs the space immediately. Otherwise this sync would just delay
             // the next write group.
@@ -477,8 +477,8 @@ impl Writer {
         Ok(())
     }
 
-    fn delete_segments(&mut self, numbers: &[u64]) {
-        let first_failure = self.log_dir.delete(numbers);
+    fn delete_segments(&mut self, segment_numbers: &[u64]) {
+        let first_failure = self.log_dir.delete(segment_numbers);
         // Freeing in steps helps only a busy log, and a full disk needs the space now.
         if self.state.is_disk_full || self.state.unsealed_since.is_none() {
             self.log_dir.unlinked_segment = None;
@@ -496,11 +496,13 @@ impl Writer {
             true => 0,
             false => self.log_dir.segment_capacity(self.ledger.segment_count()),
         };
-        let limit = self.options.reclaim_segments;
+        let segment_limit = self.options.reclaim_segments;
         self.state.lacks_space = segment_capacity < 4 * self.ledger.segment_count();
         let usage = self.ledger.usage(self.log_dir.segment_bytes);
-        self.inbox
-            .set_usage(usage, self.ledger.start_reclaim(limit, segment_capacity));
+        self.inbox.set_usage(
+            usage,
+            self.ledger.start_reclaim(segment_limit, segment_capacity),
+        );
     }
 
     /// Switches to a new segment. May be retried after [`WriteFailure::Full`].

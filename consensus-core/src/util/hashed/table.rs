@@ -46,17 +46,17 @@ struct Extension<K, T> {
     len: usize,
 }
 
-/// The segment of `hash` among `count` segments.
+/// The segment of `hash` among `segment_count` segments.
 #[inline]
-const fn segment_index(hash: u64, count: usize) -> usize {
+const fn segment_index(hash: u64, segment_count: usize) -> usize {
     // Mix the bits, so that the hashes within a segment have no bits in common.
-    let mixed = (hash.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize;
-    let span = count.next_power_of_two();
-    let index = mixed & (span - 1);
-    if index < count {
+    let mixed_hash = (hash.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize;
+    let rounded_count = segment_count.next_power_of_two();
+    let index = mixed_hash & (rounded_count - 1);
+    if index < segment_count {
         index
     } else {
-        index - span / 2
+        index - rounded_count / 2
     }
 }
 
@@ -182,14 +182,14 @@ impl<K: Ord + Borrow<T::Key>, T: Keyed<Key: ToOwned<Owned = K>>> Table<K, T> {
         key: &T::Key,
         create: impl FnOnce() -> T,
     ) -> &mut T {
-        let found = match self.find_bucket(hash, key) {
+        let found_entry = match self.find_bucket(hash, key) {
             Some(bucket) => self.segment_mut(hash).get_bucket_mut(bucket),
             None if self.find_in_overflow(key).is_some() => {
                 self.ensure_extension().overflow.get_mut(key)
             }
             None => return self.insert_unique(hash, create()),
         };
-        found.expect("the entry has just been found")
+        found_entry.expect("the entry has just been found")
     }
 
     /// Inserts an entry whose key is not in the table.

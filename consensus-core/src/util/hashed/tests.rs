@@ -96,11 +96,13 @@ fn grows_to_a_million_keys_in_small_steps() {
             "{key:?}"
         );
     }
-    let sample = (0..1_000_000).step_by(100).map(Key);
-    let total: usize = sample.map(|key| count_key_operations(|| map[&key])).sum();
+    let sample_keys = (0..1_000_000).step_by(100).map(Key);
+    let operation_count: usize = sample_keys
+        .map(|key| count_key_operations(|| map[&key]))
+        .sum();
     assert!(
-        total < 25_000,
-        "a hash and about one comparison each: {total}"
+        operation_count < 25_000,
+        "a hash and about one comparison each: {operation_count}"
     );
 }
 

@@ -63,10 +63,10 @@ impl NodeSet {
     /// All nodes, in order.
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = NodeId> {
-        let mut remaining = self.low_bits;
+        let mut remaining_bits = self.low_bits;
         let low_ids = iter::from_fn(move || {
-            let node = NodeId(remaining.trailing_zeros() as u16);
-            remaining &= remaining.checked_sub(1)?;
+            let node = NodeId(remaining_bits.trailing_zeros() as u16);
+            remaining_bits &= remaining_bits.checked_sub(1)?;
             Some(node)
         });
         low_ids.chain(self.high_ids.iter().copied())

@@ -311,18 +311,18 @@ mod tests {
         fn behaves_like_a_btree(steps in proptest::collection::vec((0..10, 0..60_u64, 0..60_u64), 0..100)) {
             let (mut map, mut model) = (SequenceMap::new(), BTreeMap::new());
             for (operation, number, value) in steps {
-                let (key, other) = (key(number), key(value));
+                let (key, other_key) = (key(number), key(value));
                 match operation {
                     0 => assert_eq!(map.pop_first(), model.pop_first()),
                     1 => {
-                        map.retain(|_, kept| *kept % 8 != value % 8);
-                        model.retain(|_, kept| *kept % 8 != value % 8);
+                        map.retain(|_, stored_value| *stored_value % 8 != value % 8);
+                        model.retain(|_, stored_value| *stored_value % 8 != value % 8);
                     }
                     2 | 3 => assert_eq!(map.remove(&key), model.remove(&key)),
                     _ => assert_eq!(map.insert(key, value), model.insert(key, value)),
                 }
-                assert_eq!((map.len(), map.get(&other)), (model.len(), model.get(&other)));
-                let range = key.min(other)..key.max(other);
+                assert_eq!((map.len(), map.get(&other_key)), (model.len(), model.get(&other_key)));
+                let range = key.min(other_key)..key.max(other_key);
                 assert!(map.range(range.clone()).eq(model.range(range)));
             }
             // The model checker needs equality to be independent of the history.

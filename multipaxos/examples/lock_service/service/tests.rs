@@ -7,9 +7,9 @@ fn execute(service: &mut Service, index: u64, operation: &Operation) -> Outcome 
     Outcome::decode(response).expect("just written")
 }
 
-/// Opens a session with a lease of `lease` milliseconds and queues it for the lock.
-fn enqueue(service: &mut Service, index: u64, lease: u64) -> Outcome {
-    execute(service, index, &Operation::Open { lease });
+/// Opens a session with a lease of `lease_ms` milliseconds and queues it for the lock.
+fn enqueue(service: &mut Service, index: u64, lease_ms: u64) -> Outcome {
+    execute(service, index, &Operation::Open { lease: lease_ms });
     let acquire = Operation::Acquire {
         session: index,
         name: "door".into(),
@@ -18,11 +18,11 @@ fn enqueue(service: &mut Service, index: u64, lease: u64) -> Outcome {
     execute(service, index + 1, &acquire)
 }
 
-fn tick(service: &mut Service, index: u64, leader_time: u64) {
+fn tick(service: &mut Service, index: u64, leader_time_ms: u64) {
     let epoch = Epoch::of_term(1);
     let tick = Tick {
         epoch,
-        led: leader_time,
+        led: leader_time_ms,
     };
     execute(service, index, &Operation::Tick { tick });
 }
@@ -31,11 +31,16 @@ fn tick(service: &mut Service, index: u64, leader_time: u64) {
 fn service() -> Service {
     let mut service = Service::default();
     tick(&mut service, 1, 0);
-    let holder = enqueue(&mut service, 10, 100);
-    assert_eq!(holder, Outcome::Held { token: 11 });
-    for (before, index) in [(0, 20), (1, 30), (2, 40)] {
-        let waiter = enqueue(&mut service, index, if index == 40 { 900 } else { 100 });
-        assert_eq!(waiter, Outcome::Waiting { before });
+    let holder_outcome = enqueue(&mut service, 10, 100);
+    assert_eq!(holder_outcome, Outcome::Held { token: 11 });
+    for (queue_position, index) in [(0, 20), (1, 30), (2, 40)] {
+        let waiter_outcome = enqueue(&mut service, index, if index == 40 { 900 } else { 100 });
+        assert_eq!(
+            waiter_outcome,
+            Outcome::Waiting {
+                before: queue_position
+            }
+        );
     }
     service
 }
@@ -125,7 +130,7 @@ fn lease_that_overflows_the_clock_never_expires() {
 }
 
 /// Generates boundary values and arbitrary numbers.
-fn number() -> impl Strategy<Value = u64> {
+fn edge_case_number() -> impl Strategy<Value = u64> {
     prop_oneof![
         0..6_u64,
         (u64::MAX - 3)..=u64::MAX,
@@ -137,23 +142,26 @@ fn number() -> impl Strategy<Value = u64> {
 fn operation() -> impl Strategy<Value = Operation> {
     let name = || prop_oneof![Just(""), Just("a"), Just("ab")].prop_map(Bytes::from);
     prop_oneof![
-        number().prop_map(|lease| Operation::Open { lease }),
-        number().prop_map(|session| Operation::Keep { session }),
-        number().prop_map(|session| Operation::Close { session }),
-        (number(), name(), any::<bool>()).prop_map(|(session, name, should_wait)| {
+        edge_case_number().prop_map(|lease| Operation::Open { lease }),
+        edge_case_number().prop_map(|session| Operation::Keep { session }),
+        edge_case_number().prop_map(|session| Operation::Close { session }),
+        (edge_case_number(), name(), any::<bool>()).prop_map(|(session, name, should_wait)| {
             Operation::Acquire {
                 session,
                 name,
                 waits: should_wait,
             }
         }),
-        (number(), name()).prop_map(|(session, name)| Operation::Release { session, name }),
-        (number(), name()).prop_map(|(session, name)| Operation::Stands { session, name }),
-        (name(), number()).prop_map(|(name, token)| Operation::Check { name, token }),
+        (edge_case_number(), name())
+            .prop_map(|(session, name)| Operation::Release { session, name }),
+        (edge_case_number(), name())
+            .prop_map(|(session, name)| Operation::Stands { session, name }),
+        (name(), edge_case_number()).prop_map(|(name, token)| Operation::Check { name, token }),
         name().prop_map(|name| Operation::Holder { name }),
-        (name(), number()).prop_map(|(prefix, after)| Operation::Events { prefix, after }),
-        number().prop_map(|amount| Operation::Raise { by: amount }),
-        (number(), number()).prop_map(|(term, leader_time)| {
+        (name(), edge_case_number())
+            .prop_map(|(prefix, after)| Operation::Events { prefix, after }),
+        edge_case_number().prop_map(|amount| Operation::Raise { by: amount }),
+        (edge_case_number(), edge_case_number()).prop_map(|(term, leader_time)| {
             let epoch = Epoch::of_term(term);
             Operation::Tick {
                 tick: Tick {
@@ -172,8 +180,8 @@ proptest! {
         noise in proptest::collection::vec(any::<u8>(), 0..40),
     ) {
         let mut service = Service::default();
-        for (at, operation) in (1..).zip(&operations) {
-            execute(&mut service, at, operation);
+        for (index, operation) in (1..).zip(&operations) {
+            execute(&mut service, index, operation);
         }
         service.apply(Index(100), &noise);
         let mut restored = Service::default();
@@ -243,24 +251,24 @@ fn locks_with_long_names_do_not_fill_the_memory() {
             execute(&mut service, index, &acquire),
             Outcome::Held { token: index }
         );
-        let released = execute(
+        let release_outcome = execute(
             &mut service,
             index + 1,
             &Operation::Release { session, name },
         );
-        assert_eq!(released, Outcome::Done {});
+        assert_eq!(release_outcome, Outcome::Done {});
     }
-    let bytes: usize = service.snapshot().map(|piece| piece.len()).sum();
-    assert!(bytes < 8 << 20, "{bytes}");
+    let snapshot_bytes: usize = service.snapshot().map(|piece| piece.len()).sum();
+    assert!(snapshot_bytes < 8 << 20, "{snapshot_bytes}");
     let mut restored = Service::default();
     restored.restore(service.snapshot()).expect("just written");
     assert_eq!(restored, service);
-    let events = |after| Operation::Events {
+    let events_query = |after| Operation::Events {
         prefix: Bytes::new(),
         after,
     };
-    let forgotten = execute(&mut restored, 202, &events(100));
-    assert_eq!(forgotten, Outcome::Forgotten { until: 201 });
-    let newest = execute(&mut restored, 203, &events(199));
-    assert!(matches!(newest, Outcome::Events { events, .. } if events.len() == 2));
+    let old_events_outcome = execute(&mut restored, 202, &events_query(100));
+    assert_eq!(old_events_outcome, Outcome::Forgotten { until: 201 });
+    let new_events_outcome = execute(&mut restored, 203, &events_query(199));
+    assert!(matches!(new_events_outcome, Outcome::Events { events, .. } if events.len() == 2));
 }

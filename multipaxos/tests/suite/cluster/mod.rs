@@ -69,38 +69,40 @@ impl DerefMut for Cluster {
 }
 
 impl Cluster {
-    /// Starts nodes 1 to `count`.
-    pub(crate) fn new(count: u16, options: Options) -> Self {
+    /// Starts nodes 1 to `node_count`.
+    pub(crate) fn new(node_count: u16, options: Options) -> Self {
         let mut cluster = Self {
             inner: manual_cluster::Cluster::default(),
             options,
-            initial_members: Members::new((1..=count).map(NodeId)).expect("distinct"),
+            initial_members: Members::new((1..=node_count).map(NodeId)).expect("distinct"),
         };
         cluster.deletes_released = false;
         cluster.randomize_timeouts(1);
-        for node in 1..=count {
+        for node in 1..=node_count {
             cluster.start(node, Vec::new());
         }
         cluster
     }
 
     /// Starts a node from these records.
-    pub(crate) fn start(&mut self, node: u16, disk: Vec<Record>) {
+    pub(crate) fn start(&mut self, node: u16, records: Vec<Record>) {
         let options = self.options.clone();
-        self.start_with(node, disk, &options);
+        self.start_with(node, records, &options);
     }
 
     /// Starts a node with its own options.
-    pub(crate) fn start_with(&mut self, node: u16, disk: Vec<Record>, options: &Options) {
+    pub(crate) fn start_with(&mut self, node: u16, records: Vec<Record>, options: &Options) {
         let config = MultiPaxos::config(options, &self.initial_members, NodeId(node));
-        let recovered = Node::recover(config.expect("valid options"), (1..).map(Lsn).zip(disk));
-        self.inner.start(node, recovered.expect("a legal disk"));
+        let recovered_node =
+            Node::recover(config.expect("valid options"), (1..).map(Lsn).zip(records));
+        self.inner
+            .start(node, recovered_node.expect("a legal disk"));
     }
 
     /// Stops a node, and returns its records.
     pub(crate) fn stop(&mut self, node: u16) -> Vec<Record> {
-        let stopped = self.inner.stop(node);
-        stopped.map_or(Vec::new(), |node| node.disk.into_values().collect())
+        let stopped_node = self.inner.stop(node);
+        stopped_node.map_or(Vec::new(), |node| node.disk.into_values().collect())
     }
 
     pub(crate) fn set_own_disk(&mut self, node: u16, disk: OwnDisk) {

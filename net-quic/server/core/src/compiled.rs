@@ -32,10 +32,10 @@ pub const fn is_hosted<A: Runnable>() -> bool {
 /// As [`Host::start_service`] with the algorithm's key-value service.
 #[inline(never)]
 pub fn start_replica<A: Runnable>(host: &Host, settings: ReplicaSettings<A>) -> Starting<'_, A> {
-    let service = |options: &_, members: &_, node, boot| {
+    let make_service = |options: &_, members: &_, node, boot| {
         Box::new(A::service(options, members, node, boot)) as Box<_>
     };
-    Box::pin(host.start_service(settings, service))
+    Box::pin(host.start_service(settings, make_service))
 }
 
 /// Behind a feature, because programs that use only `bench` need none of these instances.
@@ -48,9 +48,9 @@ mod instances {
     };
     use std::hint::black_box;
 
-    struct Compile;
+    struct InstanceCompiler;
 
-    impl Visitor for Compile {
+    impl Visitor for InstanceCompiler {
         fn visit<A: Runnable>(&mut self) {
             black_box(start::<A> as fn(_) -> _);
             if const { is_hosted::<A>() } {
@@ -61,9 +61,9 @@ mod instances {
 
     /// Refers to every instance, so that the compiler emits it. Never called.
     pub fn compile() {
-        Shipped::each(&mut Compile);
-        Compile.visit::<OverRaft>();
-        Compile.visit::<OverShards>();
+        Shipped::each(&mut InstanceCompiler);
+        InstanceCompiler.visit::<OverRaft>();
+        InstanceCompiler.visit::<OverShards>();
     }
 }
 #[cfg(all(feature = "instances", precompiles, not(test)))]

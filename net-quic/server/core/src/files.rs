@@ -107,8 +107,9 @@ fn cannot_be_replaced(error: &io::Error) -> bool {
 pub fn write_in_place(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let file = File::options().write(true).open(path)?;
     let old_len = file.metadata()?.len();
-    let overlap = usize::try_from(old_len).map_or(bytes.len(), |old_len| old_len.min(bytes.len()));
-    let (head, tail) = bytes.split_at(overlap);
+    let overlap_len =
+        usize::try_from(old_len).map_or(bytes.len(), |old_len| old_len.min(bytes.len()));
+    let (head, tail) = bytes.split_at(overlap_len);
     if !tail.is_empty() {
         // Append first: only this needs more space, and the old content stays intact until it
         // succeeds.

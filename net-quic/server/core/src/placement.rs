@@ -66,13 +66,13 @@ pub fn has_election_timeout(name: &str) -> bool {
     [raft::Raft::NAME, multipaxos::MultiPaxos::NAME].contains(&name)
 }
 
-/// Visits the algorithm named `name` in `R`, with `participants` nodes numbered from 1 and the
+/// Visits the algorithm named `name` in `R`, with `participant_count` nodes numbered from 1 and the
 /// given coordinator placement. Returns false if there is no such algorithm, or it does not support
 /// the placement.
 pub fn placed_with<R: Registry>(
     name: &str,
     coordinator: Coordinator,
-    participants: u16,
+    participant_count: u16,
     choices: LogChoices,
     visitor: &mut impl PlacedVisitor,
 ) -> bool {
@@ -87,7 +87,7 @@ pub fn placed_with<R: Registry>(
         election_timeout,
         shards,
     } = choices;
-    let dedicated_node = Some(NodeId(participants + 1));
+    let dedicated_node = Some(NodeId(participant_count + 1));
     match (name, coordinator) {
         (<raft::Raft as Algorithm>::NAME, Coordinator::Together) => {
             let options = raft::Options {

@@ -21,9 +21,9 @@ pub trait Registry: 'static {
 
     /// Visits the first algorithm called `name`. Returns false if there is none.
     fn named(name: &str, visitor: &mut impl Visitor) -> bool {
-        let mut first = FirstNamed::new(name, visitor);
-        Self::each(&mut first);
-        first.is_found()
+        let mut first_named = FirstNamed::new(name, visitor);
+        Self::each(&mut first_named);
+        first_named.is_found()
     }
 }
 

@@ -4,8 +4,8 @@ use consensus_core::{GroupId, sharded::store::shard_of};
 
 /// The IDs of the groups: 0 for a single group, otherwise 1 to `group_count`.
 pub fn group_ids(group_count: u32) -> impl Iterator<Item = GroupId> {
-    let first = u32::from(group_count > 1);
-    (first..first.saturating_add(group_count)).map(GroupId)
+    let first_id = u32::from(group_count > 1);
+    (first_id..first_id.saturating_add(group_count)).map(GroupId)
 }
 
 /// The position in [`group_ids`] of the group that stores `key`.

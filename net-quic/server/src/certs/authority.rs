@@ -92,8 +92,8 @@ fn has_issued_any(authority: &ClusterCa, directory: &Path) -> bool {
 /// # Errors
 /// A refusal if `ca.pem` cannot be read.
 pub(super) fn print_next_rotation_step(directory: &Path) -> anyhow::Result<()> {
-    let trusted = certificates_in(&directory.join("ca.pem")).map_err(refused)?;
-    if trusted.len() > 1 {
+    let trusted_cas = certificates_in(&directory.join("ca.pem")).map_err(refused)?;
+    if trusted_cas.len() > 1 {
         crate::output::eshowln!(
             "ca.pem still contains another CA. Once all nodes and clients use these certificates, \
              run {}",

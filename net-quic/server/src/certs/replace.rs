@@ -101,9 +101,13 @@ fn read_crl_text(crl_path: &Path) -> anyhow::Result<String> {
 
 /// Decodes a PEM file. Comments between its blocks may be in any encoding.
 fn decode_pem_text(bytes: &[u8]) -> anyhow::Result<String> {
-    let begin = b"-----BEGIN ";
+    let begin_prefix = b"-----BEGIN ";
     match text::decode(bytes) {
-        Err(_) if bytes.windows(begin.len()).any(|part| part == begin) => {
+        Err(_)
+            if bytes
+                .windows(begin_prefix.len())
+                .any(|part| part == begin_prefix) =>
+        {
             Ok(String::from_utf8_lossy(bytes).into_owned())
         }
         decoded => Ok(decoded?),
@@ -136,9 +140,9 @@ fn revoke(
     old_certificates: &[Vec<u8>],
 ) -> anyhow::Result<String> {
     // Text appended after the last certificate is preserved.
-    let end = end_marker(CERTIFICATE_LABEL);
-    let (managed_text, trailing_text) = match old_crl_text.rfind(&end) {
-        Some(offset) => old_crl_text.split_at(offset + end.len()),
+    let last_block_marker = end_marker(CERTIFICATE_LABEL);
+    let (managed_text, trailing_text) = match old_crl_text.rfind(&last_block_marker) {
+        Some(offset) => old_crl_text.split_at(offset + last_block_marker.len()),
         None => ("", old_crl_text),
     };
     let mut certificates = decode_pem_blocks(managed_text, CERTIFICATE_LABEL)?;
@@ -168,8 +172,8 @@ fn revoke(
 
 /// Decodes all PEM blocks with this label.
 fn decode_pem_blocks(text: &str, label: &str) -> anyhow::Result<Vec<Vec<u8>>> {
-    let begin = begin_marker(label);
-    let blocks = text.split(&begin).skip(1);
+    let marker = begin_marker(label);
+    let blocks = text.split(&marker).skip(1);
     let decoded = blocks.map(|block| {
         let body = block.split("-----").next().unwrap_or_default();
         let body: String = body.split_whitespace().collect();
@@ -209,25 +213,26 @@ mod tests {
     fn every_crl_lists_all_revoked_certificates_and_foreign_crls_are_kept() {
         let authority = ClusterCa::generate(ClusterId(7)).expect("there is randomness");
         let issue = |node| authority.issue(Role::Node(NodeId(node)));
-        let [node_1, node_2, other] =
+        let [node_1, node_2, node_3] =
             [1, 2, 3].map(|node| issue(node).expect("there is randomness"));
-        let foreign_crl = authority.revoke(&[&other.chain()[0]]).expect("a list");
+        let foreign_crl = authority.revoke(&[&node_3.chain()[0]]).expect("a list");
         let ders = |identity: &Identity| vec![identity.chain()[0].to_vec()];
-        let first = revoke(
+        let first_crl_text = revoke(
             &authority,
             &encode_pem(CRL_LABEL, &foreign_crl),
             &ders(&node_1),
         )
         .expect("a text");
-        let second = revoke(&authority, &first, &ders(&node_2)).expect("a text");
+        let second_crl_text = revoke(&authority, &first_crl_text, &ders(&node_2)).expect("a text");
         let dir = tempfile::tempdir().expect("a temporary directory");
         let crl_path = dir.path().join("revoked.pem");
-        fs::write(&crl_path, &second).expect("a temporary file");
-        let loaded_identity = other.clone().with_crl_file(&crl_path);
+        fs::write(&crl_path, &second_crl_text).expect("a temporary file");
+        let loaded_identity = node_3.clone().with_crl_file(&crl_path);
         let loaded_identity = loaded_identity.expect("nodes read it");
         assert_eq!(loaded_identity.revoked().len(), 2);
         assert_eq!(loaded_identity.revoked()[1], foreign_crl);
-        let certificates = decode_pem_blocks(&second, CERTIFICATE_LABEL).expect("they are whole");
+        let certificates =
+            decode_pem_blocks(&second_crl_text, CERTIFICATE_LABEL).expect("they are whole");
         assert_eq!(
             certificates,
             [node_1.chain()[0].to_vec(), node_2.chain()[0].to_vec()]
@@ -245,8 +250,8 @@ mod tests {
             + &revoke(&authority, "", &ders(&node_1)).expect("a text");
         let text = revoke(&authority, &text, &ders(&node_2)).expect("a text");
         let crl = &decode_pem_blocks(&text, CRL_LABEL).expect("they are whole")[0];
-        for revoked in [&node_1, &node_2, &other] {
-            let serial = serial_number(&revoked.chain()[0]);
+        for revoked_identity in [&node_1, &node_2, &node_3] {
+            let serial = serial_number(&revoked_identity.chain()[0]);
             assert!(crl.windows(serial.len()).any(|bytes| bytes == serial));
         }
     }
@@ -297,11 +302,11 @@ mod tests {
     fn an_unreadable_crl_is_not_treated_as_empty() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let directory = dir.path().to_owned();
-        let (missing, link) = (directory.join("missing"), directory.join("revoked.pem"));
-        let missing_text = read_crl_text(&missing);
-        std::os::unix::fs::symlink(&missing, &link).expect("a link");
+        let (missing_path, link_path) = (directory.join("missing"), directory.join("revoked.pem"));
+        let missing_text = read_crl_text(&missing_path);
+        std::os::unix::fs::symlink(&missing_path, &link_path).expect("a link");
         // Neither a directory nor a dangling symlink can be read.
-        let errors = [&directory, &link]
+        let errors = [&directory, &link_path]
             .map(|crl_path| (crl_path, read_crl_text(crl_path).expect_err("no list")));
         assert_eq!(missing_text.expect("it is really absent"), "");
         for (crl_path, error) in errors {
@@ -317,19 +322,22 @@ mod tests {
     fn the_crl_of_a_replaced_ca_is_kept() {
         let [old_ca, new_ca] =
             [7; 2].map(|id| ClusterCa::generate(ClusterId(id)).expect("randomness"));
-        let issued = |authority: &ClusterCa, role| {
+        let issue_chain = |authority: &ClusterCa, role| {
             let identity = authority.issue(role).expect("there is randomness");
             vec![identity.chain()[0].to_vec()]
         };
         let node = |id| Role::Node(NodeId(id));
-        let (leaked, client) = (issued(&old_ca, node(2)), issued(&old_ca, Role::Client));
-        let old_crl_text = revoke(&old_ca, "", &leaked).expect("a text");
+        let (leaked_chain, client_chain) = (
+            issue_chain(&old_ca, node(2)),
+            issue_chain(&old_ca, Role::Client),
+        );
+        let old_crl_text = revoke(&old_ca, "", &leaked_chain).expect("a text");
         let old_crl = decode_pem_blocks(&old_crl_text, CRL_LABEL)
             .expect("it is whole")
             .remove(0);
         let mut text = old_crl_text;
-        for next in [&client, &issued(&new_ca, node(1))] {
-            text = revoke(&new_ca, &text, next).expect("a text");
+        for revoked_chain in [&client_chain, &issue_chain(&new_ca, node(1))] {
+            text = revoke(&new_ca, &text, revoked_chain).expect("a text");
             let crls = decode_pem_blocks(&text, CRL_LABEL).expect("they are whole");
             assert_eq!(crls.len(), 2, "one of each authority");
             assert!(new_ca.has_signed(&crls[0][..].into()));

@@ -199,12 +199,12 @@ impl FromStr for MovedNode {
         let (node, to) = text
             .split_once('=')
             .ok_or("write the node ID before the address: 4=10.0.0.4:4700")?;
-        let number = node
+        let node_id = node
             .trim()
             .parse()
             .map_err(|_| format!("`{node}` is not a node ID"))?;
         Ok(Self {
-            node: NodeId(number),
+            node: NodeId(node_id),
             to: to
                 .parse()
                 .map_err(|error: AddressError| error.to_string())?,

@@ -26,9 +26,11 @@ pub fn list<T: PartialEq>(
         let words: Vec<_> = text.split(',').map(str::trim).collect();
         // In `10,000` the comma separates thousands.
         let has_leading_zero = |word: &str| matches!(word.as_bytes(), [b'0', b'0'..=b'9', ..]);
-        if let Some([before, word]) = words.array_windows().find(|[_, w]| has_leading_zero(w)) {
+        if let Some([previous_word, word]) =
+            words.array_windows().find(|[_, w]| has_leading_zero(w))
+        {
             return Err(format!(
-                "commas separate several numbers; write {before}{word} for {before},{word}"
+                "commas separate several numbers; write {previous_word}{word} for {previous_word},{word}"
             ));
         }
         let mut values = Vec::new();
@@ -172,13 +174,13 @@ pub fn rate(text: &str) -> Result<f64, String> {
 /// A plain number or a percentage. `full_scale` is the value that `100%` stands for.
 fn parse_number_or_percent(text: &str, full_scale: f64) -> Result<f64, String> {
     // Divide instead of multiplying: in floating point, 95 times 0.01 is not 0.95.
-    let (digits, divisor) = match text.trim().strip_suffix('%') {
-        Some(digits) => (digits.trim_end(), 100.0 / full_scale),
+    let (number_text, divisor) = match text.trim().strip_suffix('%') {
+        Some(number_text) => (number_text.trim_end(), 100.0 / full_scale),
         None => (text.trim(), 1.0),
     };
-    match f64::from_str(digits) {
+    match f64::from_str(number_text) {
         Ok(number) => Ok(number / divisor),
-        Err(_) if digits.contains(',') => {
+        Err(_) if number_text.contains(',') => {
             Err(format!("not a number; write {}", text.replace(',', ".")))
         }
         Err(_) => Err("not a number".to_owned()),
@@ -219,7 +221,7 @@ mod tests {
 
     #[test]
     fn numbers_outside_their_range_are_rejected() {
-        for (parse, bad) in [
+        for (parse, invalid_texts) in [
             (
                 seconds_or_none as fn(&str) -> Result<f64, String>,
                 ["-1", "1e9", "NaN", "x"],
@@ -230,7 +232,7 @@ mod tests {
             (percent, ["-5", "-5%", "inf", "much"]),
             (zipf, ["-1", "11", "NaN", "steep"]),
         ] {
-            for text in bad {
+            for text in invalid_texts {
                 assert!(parse(text).is_err(), "{text}");
             }
         }
@@ -240,14 +242,14 @@ mod tests {
 
     #[test]
     fn a_list_is_not_confused_with_thousands_or_a_decimal_comma() {
-        let (keys, skews) = (list(count::<u64>(1..=1 << 30)), fractions(zipf));
-        assert_eq!(keys("1, 10k"), Ok([1, 10_000].into()));
-        assert_eq!(skews("0,0.99"), Ok([0.0, 0.99].into()));
+        let (parse_keys, parse_skews) = (list(count::<u64>(1..=1 << 30)), fractions(zipf));
+        assert_eq!(parse_keys("1, 10k"), Ok([1, 10_000].into()));
+        assert_eq!(parse_skews("0,0.99"), Ok([0.0, 0.99].into()));
         assert_eq!(fractions(share)("0,1"), Ok([0.0, 1.0].into()));
         assert_eq!(fractions(share)("0%,50%"), Ok([0.0, 0.5].into()));
-        assert!(keys("10,000").is_err_and(|why| why.contains("write 10000")));
-        assert!(skews("0,9").is_err_and(|why| why.contains("write 0.9")));
-        assert!(keys("1000,1k").is_err() && keys("1,").is_err());
+        assert!(parse_keys("10,000").is_err_and(|message| message.contains("write 10000")));
+        assert!(parse_skews("0,9").is_err_and(|message| message.contains("write 0.9")));
+        assert!(parse_keys("1000,1k").is_err() && parse_keys("1,").is_err());
     }
 
     #[test]

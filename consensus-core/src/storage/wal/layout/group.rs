@@ -69,13 +69,14 @@ impl EncodedGroup<'_> {
         let start_offsets =
             core::iter::once(0).chain(self.large_appends.iter().map(|(position, _)| *position));
         let end_offsets = self.large_appends.iter().map(|(position, _)| *position);
-        let inline = start_offsets.zip(end_offsets.chain([self.bytes.len()]));
-        let inline = inline.map(|(begin, end)| &self.bytes[begin..end]);
+        let inline_bytes = start_offsets.zip(end_offsets.chain([self.bytes.len()]));
+        let inline_bytes = inline_bytes.map(|(begin, end)| &self.bytes[begin..end]);
         let large_appends = self.large_appends.iter().map(|(_, append)| Some(append));
-        inline
+        inline_bytes
             .zip(large_appends.chain([None]))
-            .flat_map(|(inline, append)| {
-                core::iter::once(inline).chain(append.into_iter().flat_map(LargeAppend::pieces))
+            .flat_map(|(inline_bytes, append)| {
+                core::iter::once(inline_bytes)
+                    .chain(append.into_iter().flat_map(LargeAppend::pieces))
             })
     }
 
@@ -112,9 +113,9 @@ impl GroupBuffer {
         (self.inline_len + large_bytes) as u64
     }
 
-    /// The encoded size of an append of `count` records with `bytes` in total.
-    pub(in super::super) const fn encoded_len(count: usize, bytes: usize) -> u64 {
-        (FRAME_HEADER_BYTES + 4 * count + bytes) as u64
+    /// The encoded size of an append of `record_count` records with `bytes` in total.
+    pub(in super::super) const fn encoded_len(record_count: usize, bytes: usize) -> u64 {
+        (FRAME_HEADER_BYTES + 4 * record_count + bytes) as u64
     }
 
     #[cfg(test)]
@@ -124,8 +125,14 @@ impl GroupBuffer {
 
     pub(in super::super) fn append_spliced(&mut self, append: Append, splices: Splices) {
         let body_len = (4 * append.count() + append.bytes.len() + splices.bytes()) as u32;
-        let count = append.count() as u32;
-        self.push_frame_header(KIND_RECORDS, body_len, append.group, count, append.first);
+        let record_count = append.count() as u32;
+        self.push_frame_header(
+            KIND_RECORDS,
+            body_len,
+            append.group,
+            record_count,
+            append.first,
+        );
         for end in &append.ends {
             self.bytes.extend_from_slice(&end.to_le_bytes());
         }
@@ -147,11 +154,18 @@ impl GroupBuffer {
         self.inline_len = self.bytes.len();
     }
 
-    fn push_frame_header(&mut self, kind: u8, body_len: u32, group: GroupId, count: u32, lsn: Lsn) {
+    fn push_frame_header(
+        &mut self,
+        kind: u8,
+        body_len: u32,
+        group: GroupId,
+        record_count: u32,
+        lsn: Lsn,
+    ) {
         self.bytes.extend_from_slice(&[0; 4]);
         self.bytes.extend_from_slice(&body_len.to_le_bytes());
         self.bytes.extend_from_slice(&group.0.to_le_bytes());
-        self.bytes.extend_from_slice(&count.to_le_bytes());
+        self.bytes.extend_from_slice(&record_count.to_le_bytes());
         self.bytes.extend_from_slice(&lsn.0.to_le_bytes());
         self.bytes.extend_from_slice(&[kind, VERSION as u8, 0, 0]);
         self.frame_count += 1;
@@ -393,21 +407,21 @@ impl Frame {
     fn decode(bytes: &[u8], offset: u64) -> Result<Self, Flaw> {
         let body = &bytes[FRAME_HEADER_BYTES..];
         let group = GroupId(u32_at(bytes, 8));
-        let count = u32_at(bytes, 12) as usize;
+        let record_count = u32_at(bytes, 12) as usize;
         let lsn = Lsn(u64_at(bytes, 16));
         let (kind, version) = (bytes[24], bytes[25]);
         if u16::from(version) != VERSION {
             return Err(Flaw::Version(version.into()));
         }
         match kind {
-            KIND_RELEASE if count == 0 && body.is_empty() => {
+            KIND_RELEASE if record_count == 0 && body.is_empty() => {
                 Ok(Self::Release { group, before: lsn })
             }
             KIND_RECORDS => {
-                if count > body.len() / 4 {
+                if record_count > body.len() / 4 {
                     return Err(Flaw::InvalidContent("a frame is too short for its count"));
                 }
-                let (end_offsets, records) = body.split_at(4 * count);
+                let (end_offsets, records) = body.split_at(4 * record_count);
                 let end_offsets: Vec<u32> = end_offsets
                     .chunks_exact(4)
                     .map(|end| u32_at(end, 0))
@@ -418,13 +432,13 @@ impl Frame {
                 {
                     return Err(Flaw::InvalidContent("records do not fill their frame"));
                 }
-                if lsn == Lsn::ZERO || lsn.0.checked_add(count as u64).is_none() {
+                if lsn == Lsn::ZERO || lsn.0.checked_add(record_count as u64).is_none() {
                     return Err(Flaw::InvalidContent("a record's number is out of range"));
                 }
                 Ok(Self::Records {
                     group,
                     first: lsn,
-                    payload_offset: offset + (FRAME_HEADER_BYTES + 4 * count) as u64,
+                    payload_offset: offset + (FRAME_HEADER_BYTES + 4 * record_count) as u64,
                     ends: end_offsets,
                 })
             }

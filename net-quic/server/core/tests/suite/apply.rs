@@ -36,10 +36,10 @@ impl StateMachine for Sum {
 }
 
 async fn an_application_panics_and_is_fixed(placement: Placement) {
-    let cluster = TestDir::new(1);
+    let cluster_dir = TestDir::new(1);
 
     let start = async |is_fixed| {
-        let mut settings = cluster.settings::<Raft>(NodeId(1)).unwrap();
+        let mut settings = cluster_dir.settings::<Raft>(NodeId(1)).unwrap();
         settings.runtime.placement = placement;
         let machine = Sum { is_fixed, sum: 0 };
         node::start_replica(settings, Limits::default(), machine)
@@ -47,10 +47,15 @@ async fn an_application_panics_and_is_fixed(placement: Placement) {
             .unwrap()
     };
     let mut node = start(false).await;
-    let mut session = cluster.client().unwrap().session(TIMEOUT).await.unwrap();
+    let mut session = cluster_dir
+        .client()
+        .unwrap()
+        .session(TIMEOUT)
+        .await
+        .unwrap();
     assert_eq!(session.call("5").await.unwrap(), "5");
     let call = tokio::spawn(async move { session.call("0").await });
-    let mut index = None;
+    let mut failed_index = None;
     for attempt in 1..=2 {
         let error = tokio::time::timeout(TIMEOUT, node.wait())
             .await
@@ -67,14 +72,19 @@ async fn an_application_panics_and_is_fixed(placement: Placement) {
                 .contains(&format!("--entry {}", entry.index)),
             "{error}"
         );
-        assert_eq!(*index.get_or_insert(entry.index), entry.index);
+        assert_eq!(*failed_index.get_or_insert(entry.index), entry.index);
         // The node's address is free, although connections were open.
         drop(node);
         // The command is committed, so a program without the correction fails at it again.
         node = start(attempt == 2).await;
     }
     node.wait_until_ready().await.unwrap();
-    let mut session = cluster.client().unwrap().session(TIMEOUT).await.unwrap();
+    let mut session = cluster_dir
+        .client()
+        .unwrap()
+        .session(TIMEOUT)
+        .await
+        .unwrap();
     assert_eq!(session.call("7").await.unwrap(), "12");
     node.shutdown().await.unwrap();
     call.abort();

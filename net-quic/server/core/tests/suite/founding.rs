@@ -79,29 +79,32 @@ impl FormattedCluster {
 /// they never get.
 #[tokio::test]
 async fn a_start_with_other_initial_members_or_another_protocol_is_rejected_by_name() {
-    let group = FormattedCluster::new();
-    group.elect_and_stop(&[1, 2, 3]).await;
+    let cluster = FormattedCluster::new();
+    cluster.elect_and_stop(&[1, 2, 3]).await;
     for initial_members in [&[1][..], &[1, 2]] {
-        let error = group.start::<Raft>(1, initial_members).await.unwrap_err();
+        let error = cluster.start::<Raft>(1, initial_members).await.unwrap_err();
         assert!(matches!(error, StartError::OtherFounders { .. }), "{error}");
         assert!(
             error.to_string().contains("founded by nodes 1, 2, 3"),
             "{error}"
         );
     }
-    let error = group.start::<MultiPaxos>(1, &[1, 2, 3]).await.unwrap_err();
+    let error = cluster
+        .start::<MultiPaxos>(1, &[1, 2, 3])
+        .await
+        .unwrap_err();
     assert!(matches!(error, StartError::OtherProtocol { .. }), "{error}");
     assert!(error.to_string().contains("a node of raft"), "{error}");
-    group.elect_and_stop(&[1, 2]).await;
+    cluster.elect_and_stop(&[1, 2]).await;
 }
 
 /// Nothing was promised yet, so a mistake in the list of initial members can be corrected.
 #[tokio::test]
 async fn the_initial_members_of_a_node_that_has_written_nothing_may_be_changed() {
-    let group = FormattedCluster::new();
-    let lone_node = group.start::<Raft>(1, &[1, 2]).await.unwrap();
+    let cluster = FormattedCluster::new();
+    let lone_node = cluster.start::<Raft>(1, &[1, 2]).await.unwrap();
     lone_node.shutdown().await.unwrap();
-    group.elect_and_stop(&[1, 2, 3]).await;
+    cluster.elect_and_stop(&[1, 2, 3]).await;
 }
 
 /// Asserts that node 2 rejects the disk of node 3, and the two elect no leader.
@@ -120,14 +123,14 @@ async fn assert_disk_rejected(node_2: RunningNode<Raft>, node_3: RunningNode<Raf
 
 #[tokio::test]
 async fn a_blank_disk_does_not_vote_in_place_of_a_recorded_disk() {
-    let group = FormattedCluster::new();
-    group.elect_and_stop(&[1, 2, 3]).await;
-    group.directory.format(NodeId(3));
+    let cluster = FormattedCluster::new();
+    cluster.elect_and_stop(&[1, 2, 3]).await;
+    cluster.directory.format(NodeId(3));
     // Both nodes have restarted, so they know each other only from their stored records.
-    let node_2 = group.start::<Raft>(2, &[1, 2, 3]).await.unwrap();
-    let node_3 = group.start::<Raft>(3, &[1, 2, 3]).await.unwrap();
+    let node_2 = cluster.start::<Raft>(2, &[1, 2, 3]).await.unwrap();
+    let node_3 = cluster.start::<Raft>(3, &[1, 2, 3]).await.unwrap();
     assert_disk_rejected(node_2, node_3).await;
-    group.elect_and_stop(&[1, 2]).await;
+    cluster.elect_and_stop(&[1, 2]).await;
 }
 
 /// Node 2 has never run, and has never met node 3. It knows the disks of all nodes since they were formatted
@@ -153,10 +156,10 @@ async fn a_blank_disk_does_not_vote_with_a_node_that_has_never_run() {
 /// disks.
 #[tokio::test]
 async fn disks_can_be_named_by_hand() {
-    let group = FormattedCluster::new();
-    let disk = group.directory.format(NodeId(3));
+    let cluster = FormattedCluster::new();
+    let disk = cluster.directory.format(NodeId(3));
     node::name_disks(
-        &group.directory.data(NodeId(2)),
+        &cluster.directory.data(NodeId(2)),
         &BTreeMap::from([(NodeId(3), disk)]),
     )
     .unwrap();
@@ -164,28 +167,28 @@ async fn disks_can_be_named_by_hand() {
     let disk_of = |id| {
         (
             NodeId(id),
-            wal::whose(&group.directory.data(NodeId(id))).unwrap().1,
+            wal::whose(&cluster.directory.data(NodeId(id))).unwrap().1,
         )
     };
     for id in [1, 3] {
         node::name_disks(
-            &group.directory.data(NodeId(id)),
+            &cluster.directory.data(NodeId(id)),
             &[1, 2, 3].map(disk_of).into(),
         )
         .unwrap();
     }
-    group.elect_and_stop(&[1, 3]).await;
-    group.directory.format(NodeId(3));
-    let node_2 = group.start::<Raft>(2, &[1, 2, 3]).await.unwrap();
-    let node_3 = group.start::<Raft>(3, &[1, 2, 3]).await.unwrap();
+    cluster.elect_and_stop(&[1, 3]).await;
+    cluster.directory.format(NodeId(3));
+    let node_2 = cluster.start::<Raft>(2, &[1, 2, 3]).await.unwrap();
+    let node_3 = cluster.start::<Raft>(3, &[1, 2, 3]).await.unwrap();
     assert_disk_rejected(node_2, node_3).await;
 
     // The list may contain the node itself.
     node::name_disks(
-        &group.directory.data(NodeId(3)),
+        &cluster.directory.data(NodeId(3)),
         &BTreeMap::from([(NodeId(3), disk)]),
     )
     .unwrap();
-    let error = group.start::<Raft>(3, &[1, 2, 3]).await.unwrap_err();
+    let error = cluster.start::<Raft>(3, &[1, 2, 3]).await.unwrap_err();
     assert!(matches!(error, StartError::OtherDisk { .. }), "{error}");
 }

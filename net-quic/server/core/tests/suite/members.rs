@@ -110,8 +110,8 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     group.promote(4).await;
 
     // Two of three are left, one of them the new node: its vote and its disk count.
-    let other = *group.nodes.keys().find(|id| **id != 4).unwrap();
-    group.stop(other).await;
+    let other_node = *group.nodes.keys().find(|id| **id != 4).unwrap();
+    group.stop(other_node).await;
     load.wait_for_operations(50).await;
     group.stop(4).await;
 
@@ -249,10 +249,10 @@ async fn a_follower_accepts_a_readmitted_disk_that_was_promoted_before_they_met(
     let link = LinkControl::new(1);
     link.command("cut 1").unwrap();
     until_port_free(address).await;
-    let cut_off = |settings: &mut Settings<_>| {
+    let rejoin_with_cut_link = |settings: &mut Settings<_>| {
         (settings.joins, settings.link) = (Joins::Again(admission_index), Some(link.clone()));
     };
-    group.start(2, cut_off).await;
+    group.start(2, rejoin_with_cut_link).await;
     // A busy machine may have made the first node the leader, which cannot reach the second.
     let knows_promotion = |node: u16| {
         let membership = group.nodes[&node].group();
@@ -295,7 +295,7 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
     fs::remove_dir_all(group.directory.data(NodeId(3))).unwrap();
     let member = net_quic::member(NodeId(3), group.format(3), initial_members[&NodeId(3)]);
     let admission_index = group.readmit(member).await;
-    let others = [4, 5].map(|id| (id, group.nodes[&id].address()));
+    let later_members = [4, 5].map(|id| (id, group.nodes[&id].address()));
     for id in [2, 4, 5] {
         group.stop(id).await;
     }
@@ -320,7 +320,7 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
     group
         .join(2, Joins::Founds, Some(initial_members[&NodeId(2)]))
         .await;
-    for (id, address) in others {
+    for (id, address) in later_members {
         group.join(id, Joins::New, Some(address)).await;
     }
     group.promote(3).await;
@@ -342,12 +342,12 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_behind_follows_a_leader_whose_earlier_disk_it_knows() {
     let mut group = Group::<raft::Raft>::of_three(raft::Options::default()).await;
-    let fourth = NodeId(4);
+    let node_4 = NodeId(4);
     group.add_voters(4..=4).await;
     until("the first node knows the fourth", || {
         group.nodes[&1]
             .group()
-            .is_some_and(|membership| membership.is_voter(fourth))
+            .is_some_and(|membership| membership.is_voter(node_4))
     })
     .await;
     let address = group.nodes[&4].address();
@@ -355,7 +355,7 @@ async fn a_node_that_is_behind_follows_a_leader_whose_earlier_disk_it_knows() {
     group.remove(4).await;
     group.stop(4).await;
     fs::remove_dir_all(group.directory.data(NodeId(4))).unwrap();
-    let member = net_quic::member(fourth, group.format(4), address);
+    let member = net_quic::member(node_4, group.format(4), address);
     let admission_index = group.readmit(member).await;
     group
         .join(4, Joins::Again(admission_index), Some(address))

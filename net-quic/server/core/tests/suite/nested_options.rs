@@ -51,13 +51,13 @@ fn a_replicated_coordinator_names_its_ignored_options() {
 #[test]
 fn the_store_reports_the_limits_that_were_set() {
     let members = Members::new((1..=3).map(NodeId)).expect("distinct nodes");
-    let limits = |options: &<OverShards as Algorithm>::Options| {
+    let limits_of = |options: &<OverShards as Algorithm>::Options| {
         let service = OverShards::service(options, &members, NodeId(1), Boot(1));
         Service::<OverShards>::configured_limits(&service)
     };
     let defaults = <OverShards as Algorithm>::Options::default();
     let mut options = OverShards::within(defaults.clone(), 1 << 20);
-    assert_eq!(limits(&options), limits(&defaults));
+    assert_eq!(limits_of(&options), limits_of(&defaults));
     options.store.calls_max = 1;
-    assert_ne!(limits(&options), limits(&defaults));
+    assert_ne!(limits_of(&options), limits_of(&defaults));
 }

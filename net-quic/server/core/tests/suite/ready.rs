@@ -48,8 +48,8 @@ async fn start<A: LogProtocol>(
 }
 
 async fn wait_until_ready<A: LogProtocol>(node: &ReplicaNode<A>) -> Progress {
-    let ready = timeout(TIMEOUT, node.wait_until_ready()).await;
-    ready.expect("it waits for ever").expect("it runs")
+    let readiness = timeout(TIMEOUT, node.wait_until_ready()).await;
+    readiness.expect("it waits for ever").expect("it runs")
 }
 
 /// Readiness must need no command: a service may open its port only once it is ready.
@@ -93,7 +93,7 @@ async fn a_restarted_node_is_ready_when_it_has_the_writes_that_it_missed() {
         session.call(vec![b'w'; 10_000]).await.unwrap();
     }
     let counter = CommandCounter::default();
-    let restarted = start::<Raft>(&cluster, id, &counter).await;
-    wait_until_ready(&restarted).await;
+    let restarted_node = start::<Raft>(&cluster, id, &counter).await;
+    wait_until_ready(&restarted_node).await;
     assert_eq!(counter.0.load(SeqCst), 201);
 }

@@ -81,20 +81,23 @@ async fn a_node_comes_back_from_its_directory<A: Runnable>() {
     for sequence in 1..=100 {
         put(&client, sequence, "first").await;
     }
-    let text = client.inspect(NodeId(1), TIMEOUT).await.unwrap();
-    let status: serde_json::Value = serde_json::from_str(&text).unwrap();
+    let status_text = client.inspect(NodeId(1), TIMEOUT).await.unwrap();
+    let status: serde_json::Value = serde_json::from_str(&status_text).unwrap();
     assert_eq!(status["algorithm"], A::NAME);
     assert_eq!(status["boot"], 1);
-    assert!(status["counts"]["syncs"].as_u64().unwrap() > 0, "{text}");
+    assert!(
+        status["counts"]["syncs"].as_u64().unwrap() > 0,
+        "{status_text}"
+    );
 
     nodes.remove(&2).unwrap().shutdown().await.unwrap();
     for sequence in 101..=110 {
         put(&client, sequence, "second").await;
     }
 
-    let restarted = start::<A>(&directory, 2).await;
-    assert_eq!(restarted.boot().0, 2);
-    nodes.insert(2, restarted);
+    let restarted_node = start::<A>(&directory, 2).await;
+    assert_eq!(restarted_node.boot().0, 2);
+    nodes.insert(2, restarted_node);
     // With another node stopped, everything from here on needs the restarted one.
     nodes.remove(&3).unwrap().shutdown().await.unwrap();
     let client = connect(exchange_addresses(nodes.values())).unwrap();
@@ -134,11 +137,11 @@ async fn transfers_survive_node_restarts() {
     }
     let identity = ca.issue(Role::Client).unwrap();
     let connect = |addresses| Client::connect(addresses, &identity, Limits::default(), None);
-    let (mut committed, mut sequence) = (0, 0);
+    let (mut committed_count, mut sequence) = (0, 0);
     for stopped_node in [2, 1, 3] {
         let client = connect(exchange_addresses(nodes.values())).unwrap();
         transfer(&client, CLIENT, &mut sequence, 20).await;
-        committed += 20;
+        committed_count += 20;
         nodes
             .remove(&stopped_node)
             .unwrap()
@@ -154,7 +157,11 @@ async fn transfers_survive_node_restarts() {
     for (node, delta) in [(1, -2), (2, 1), (3, 1)] {
         let node_holdings = holdings(&client, CLIENT, node).await;
         assert_eq!(node_holdings.len(), 1);
-        assert_eq!(node_holdings[0].delta, delta * committed, "node {node}");
+        assert_eq!(
+            node_holdings[0].delta,
+            delta * committed_count,
+            "node {node}"
+        );
     }
     for node in nodes.into_values() {
         node.shutdown().await.unwrap();
@@ -191,16 +198,18 @@ async fn a_session_makes_no_transfer_twice() {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    let (result, arrived) = tokio::join!(
+    let (result, arrival_result) = tokio::join!(
         session.call(second_transfer.clone()),
         timeout(TIMEOUT, arrival)
     );
-    arrived.expect("it is committed");
+    arrival_result.expect("it is committed");
     assert!(matches!(result, Err(SessionError::Unknown)), "{result:?}");
     link.command("clear").unwrap();
     let retry_result = session.repeat(second_transfer).await;
-    let expired = Refusal::SessionExpired;
-    assert!(matches!(&retry_result, Err(SessionError::Refused(refusal)) if *refusal == expired));
+    let expected_refusal = Refusal::SessionExpired;
+    assert!(
+        matches!(&retry_result, Err(SessionError::Refused(refusal)) if *refusal == expected_refusal)
+    );
     for (node, delta) in [(1, -2), (2, 1), (3, 1)] {
         let node_holdings = holdings(&client, CLIENT, node).await;
         assert_eq!(node_holdings[0].delta, 2 * delta, "node {node}");

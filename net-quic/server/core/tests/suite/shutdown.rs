@@ -38,25 +38,25 @@ async fn a_node_that_stops_hands_over_whichever_shards_it_leads() {
     let identity = || ca.issue(Role::Node(NODE)).unwrap();
     let members = [1, 2, 3].map(NodeId);
     let addresses = || members.map(|node| (node, ANY_PORT.into())).into();
-    let transfer = [Manage::Transfer(None)];
+    let expected_requests = [Manage::Transfer(None)];
 
-    let requests = RequestRecorder::default();
+    let recorder = RequestRecorder::default();
     let settings = Settings::<OverShards>::new(CLUSTER, NODE, identity(), addresses());
-    let service = Box::new(requests.clone());
+    let service = Box::new(recorder.clone());
     let node = node::start_with(settings, |_, _, _, _| service);
     let node = node.await.unwrap();
     assert_eq!(node.status().leader, None);
     node.shutdown().await.unwrap();
-    assert_eq!(*requests.0.lock().unwrap(), transfer);
+    assert_eq!(*recorder.0.lock().unwrap(), expected_requests);
 
-    let requests = RequestRecorder::default();
+    let recorder = RequestRecorder::default();
     let host = Host::start(HostSettings::new(CLUSTER, NODE, identity(), addresses()));
     let host = host.await.unwrap();
     let settings = ReplicaSettings::<OverShards>::new(GroupId(1), members);
-    let service = Box::new(requests.clone());
+    let service = Box::new(recorder.clone());
     let replica = host.start_service(settings, |_, _, _, _| service);
     let replica = replica.await.unwrap();
     assert_eq!(replica.status().leader, None);
     host.shutdown().await;
-    assert_eq!(*requests.0.lock().unwrap(), transfer);
+    assert_eq!(*recorder.0.lock().unwrap(), expected_requests);
 }

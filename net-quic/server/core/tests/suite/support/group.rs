@@ -76,14 +76,14 @@ impl<A: LogProtocol> Group<A> {
         &mut self,
         id: u16,
         joins: Joins,
-        listen: Option<SocketAddr>,
+        listen_address: Option<SocketAddr>,
     ) -> SocketAddr {
-        if let Some(address) = listen {
+        if let Some(address) = listen_address {
             until_port_free(address).await;
         }
         let configure_join = |settings: &mut Settings<A>| {
             settings.joins = joins;
-            settings.listen = Some(listen.unwrap_or(ANY_PORT.into()));
+            settings.listen = Some(listen_address.unwrap_or(ANY_PORT.into()));
         };
         self.start(id, configure_join).await;
         let address = self.nodes[&id].address();

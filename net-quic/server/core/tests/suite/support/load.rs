@@ -19,29 +19,29 @@ use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 /// Clients that write and read a few keys until the test stops them, and record everything.
 pub(crate) struct Load {
-    stop: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     history: Arc<Mutex<History>>,
     completed_ops: watch::Sender<u64>,
     clients: JoinSet<()>,
 }
 
 impl Load {
-    pub(crate) fn start(clients: &Client) -> Self {
+    pub(crate) fn start(shared_client: &Client) -> Self {
         let mut load = Self {
-            stop: Arc::default(),
+            should_stop: Arc::default(),
             history: Arc::default(),
             completed_ops: watch::Sender::default(),
             clients: JoinSet::new(),
         };
         let started_at = Instant::now();
         for client_index in 0..4 {
-            let (stop, history) = (Arc::clone(&load.stop), Arc::clone(&load.history));
-            let (completed_ops, client) = (load.completed_ops.clone(), clients.clone());
+            let (should_stop, history) = (Arc::clone(&load.should_stop), Arc::clone(&load.history));
+            let (completed_ops, client) = (load.completed_ops.clone(), shared_client.clone());
             load.clients.spawn(async move {
                 let now = || Time::from_nanos(started_at.elapsed().as_nanos() as u64);
                 let mut session = client.session(TIMEOUT).await.unwrap();
                 for round in 0u64.. {
-                    if stop.load(SeqCst) {
+                    if should_stop.load(SeqCst) {
                         return;
                     }
                     let key = Bytes::from(format!("key {}", round % 3));
@@ -72,17 +72,17 @@ impl Load {
     /// Waits until `count` more operations are done.
     pub(crate) async fn wait_for_operations(&self, count: u64) {
         let mut completed_ops_rx = self.completed_ops.subscribe();
-        let goal = *completed_ops_rx.borrow() + count;
+        let target_ops = *completed_ops_rx.borrow() + count;
         let wait = timeout(
             TIMEOUT,
-            completed_ops_rx.wait_for(|completed_ops| *completed_ops >= goal),
+            completed_ops_rx.wait_for(|completed_ops| *completed_ops >= target_ops),
         );
         assert!(wait.await.is_ok(), "the clients do not go on");
     }
 
     /// Ends the load, and checks that its history is linearizable.
     pub(crate) async fn stop_and_check(self) {
-        self.stop.store(true, SeqCst);
+        self.should_stop.store(true, SeqCst);
         for result in self.clients.join_all().await {
             let () = result;
         }

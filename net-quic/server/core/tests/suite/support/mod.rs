@@ -36,8 +36,8 @@ pub(crate) async fn until_port_free(address: SocketAddr) {
 
 /// Addresses that no other test uses; the ports are free once this returns.
 pub(crate) fn free_addresses(nodes: RangeInclusive<u16>) -> BTreeMap<NodeId, SocketAddr> {
-    let free = processes::free_addresses(nodes.len());
-    nodes.map(NodeId).zip(free).collect()
+    let addresses = processes::free_addresses(nodes.len());
+    nodes.map(NodeId).zip(addresses).collect()
 }
 
 /// Tells each node the addresses of all.
@@ -55,12 +55,12 @@ pub(crate) fn exchange_addresses<'a, A: Runnable>(
 /// Calls in one session until the response is final.
 pub(crate) async fn call_until_final(
     client: &Client,
-    id: ClientId,
+    client_id: ClientId,
     sequence: u64,
     body: Bytes,
 ) -> Bytes {
     loop {
-        let call = client.call(id, Sequence(sequence), body.clone(), TIMEOUT);
+        let call = client.call(client_id, Sequence(sequence), body.clone(), TIMEOUT);
         match call.await.unwrap() {
             Answer::Done(result) => return result,
             Answer::Refused(Refusal::NotLeader(_) | Refusal::Busy) | Answer::Unknown => {}
@@ -73,13 +73,13 @@ pub(crate) async fn call_until_final(
 
 async fn call_bank(
     client: &Client,
-    id: ClientId,
+    client_id: ClientId,
     node: u16,
     sequence: u64,
     operation: &Operation,
 ) -> Outcome {
     let body = kv::encode(operation);
-    let response = client.call_at(NodeId(node), id, Sequence(sequence), body, TIMEOUT);
+    let response = client.call_at(NodeId(node), client_id, Sequence(sequence), body, TIMEOUT);
     match response.await.unwrap() {
         Answer::Done(result) => Outcome::decode(result).unwrap(),
         other => panic!("nothing else is going on: {other:?}"),
@@ -99,14 +99,14 @@ pub(crate) fn payment(age: u64) -> Operation {
 
 /// Transfers money from node 1 to nodes 2 and 3 until `count` transfers are committed. `sequence` is the last
 /// that the client has used.
-pub(crate) async fn transfer(client: &Client, id: ClientId, sequence: &mut u64, count: u64) {
-    let mut committed = 0;
+pub(crate) async fn transfer(client: &Client, client_id: ClientId, sequence: &mut u64, count: u64) {
+    let mut committed_count = 0;
     let transfers = timeout(TIMEOUT, async {
-        while committed < count {
+        while committed_count < count {
             *sequence += 1;
             let transfer = payment(*sequence);
-            match call_bank(client, id, 1, *sequence, &transfer).await {
-                Outcome::Committed { .. } => committed += 1,
+            match call_bank(client, client_id, 1, *sequence, &transfer).await {
+                Outcome::Committed { .. } => committed_count += 1,
                 // The coordinator does not know yet that a restarted node runs.
                 Outcome::Aborted { .. } => sleep(Duration::from_millis(10)).await,
                 other => panic!("a transfer was asked for: {other:?}"),
@@ -115,14 +115,14 @@ pub(crate) async fn transfer(client: &Client, id: ClientId, sequence: &mut u64, 
     });
     assert!(
         transfers.await.is_ok(),
-        "{committed} of {count} are committed"
+        "{committed_count} of {count} are committed"
     );
 }
 
 /// The accounts that a node has changed, once none of its transactions is in doubt: after a restart it asks
 /// the coordinator for their outcomes first.
-pub(crate) async fn holdings(client: &Client, id: ClientId, node: u16) -> Vec<Update> {
-    let audit = async || match call_bank(client, id, node, 1, &Operation::Audit {}).await {
+pub(crate) async fn holdings(client: &Client, client_id: ClientId, node: u16) -> Vec<Update> {
+    let audit = async || match call_bank(client, client_id, node, 1, &Operation::Audit {}).await {
         Outcome::Holdings {
             changed, prepared, ..
         } if prepared.is_empty() => Ok(changed),
