@@ -82,13 +82,13 @@ fn kind() -> impl Strategy<Value = EntryKind> {
 fn run() -> impl Strategy<Value = Run> {
     let commands = proptest::collection::vec(payload(), 1..8);
     (commands, 1..u64::MAX / 2, epoch(), epoch(), kind()).prop_map(
-        |(commands, first, epoch, previous, kind)| {
+        |(commands, first, epoch, previous_epoch, kind)| {
             let mut batch = Commands::default();
             commands.iter().for_each(|command| batch.push(command));
             batch.place(Place {
                 first: Index(first),
                 epoch,
-                previous,
+                previous: previous_epoch,
                 kind,
             })
         },

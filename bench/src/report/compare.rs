@@ -525,9 +525,12 @@ fn compare_metric(
         .filter(|_| has_enough_repetitions && (new - old).abs() > metric.negligible_difference);
     let direction = significant_change.or_else(|| {
         let direction = Direction::of(old, new);
-        let is_large =
-            metric.is_large(old, new, if has_enough_repetitions { 1 } else { row_count })
-                && (!has_enough_repetitions || metric.is_mostly_large(&before, &after, direction));
+        let is_large = metric.is_large_difference(
+            old,
+            new,
+            if has_enough_repetitions { 1 } else { row_count },
+        ) && (!has_enough_repetitions
+            || metric.most_pairs_differ_widely(&before, &after, direction));
         is_large.then(|| {
             ratio.value = overall_ratio;
             direction

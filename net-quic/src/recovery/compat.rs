@@ -184,9 +184,9 @@ pub fn recover_groups_with_state<A: LogProtocol, S: StateMachine + 'static>(
     dir: &Path,
     addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
-    let best = HostSurvivor::best(hosts)?;
+    let best_survivors = HostSurvivor::best(hosts)?;
     let options = RecoveryOptions::default().with_state::<A, S>(|survivor| {
-        if !best
+        if !best_survivors
             .iter()
             .any(|best| (best.group(), best.dir()) == (survivor.group(), survivor.dir()))
         {

@@ -4,7 +4,7 @@ use crate::pki::identity::Role;
 use crate::transport::close;
 use crate::transport::handshake::{self, CloseReason, EstablishedConnection};
 use crate::transport::probe;
-use crate::transport::quota::Quota;
+use crate::transport::quota::ConnectionCounts;
 use crate::transport::server::Serve;
 use crate::transport::shared::Shared;
 use crate::transport::stats::Counter;
@@ -55,7 +55,7 @@ impl Drop for Slot {
 /// A slot in a per-key limit, released on drop.
 struct KeyedSlot<K: Ord> {
     shared: Arc<Shared>,
-    quota: fn(&Shared) -> &Quota<K>,
+    quota: fn(&Shared) -> &ConnectionCounts<K>,
     key: K,
 }
 
@@ -63,7 +63,7 @@ impl<K: Ord + Clone> KeyedSlot<K> {
     /// Takes a slot, unless `limit` are in use for `key`.
     fn try_acquire(
         shared: &Arc<Shared>,
-        select_quota: fn(&Shared) -> &Quota<K>,
+        select_quota: fn(&Shared) -> &ConnectionCounts<K>,
         key: K,
         limit: usize,
     ) -> Option<Self> {

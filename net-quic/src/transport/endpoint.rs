@@ -17,7 +17,7 @@ use crate::transport::hello::Hello;
 use crate::transport::host_address::HostAddress;
 use crate::transport::lineage::witness::Witness;
 use crate::transport::peer::PeerTable;
-use crate::transport::quota::Quota;
+use crate::transport::quota::ConnectionCounts;
 use crate::transport::resolver::Resolver;
 use crate::transport::server::{Gateway, Serve, Service, StatusFn};
 use crate::transport::shared::Shared;
@@ -134,8 +134,8 @@ impl Endpoint {
             cluster_settings: Arc::default(),
             witness,
             handshakes: AtomicUsize::new(0),
-            handshakes_by_address: Quota::default(),
-            clients_by_certificate: Quota::default(),
+            handshakes_by_address: ConnectionCounts::default(),
+            clients_by_certificate: ConnectionCounts::default(),
             clients: AtomicUsize::new(0),
             not_after: watch::Sender::new(name.not_after),
             revoked: watch::Sender::new(RevokedCertificates::from_crls(config.identity.revoked())?),

@@ -17,7 +17,7 @@ use crate::transport::host_address::HostAddress;
 use crate::transport::lineage::witness::Witness;
 use crate::transport::link::LinkControl;
 use crate::transport::peer::PeerTable;
-use crate::transport::quota::Quota;
+use crate::transport::quota::ConnectionCounts;
 use crate::transport::resolver::HostNameCache;
 use crate::transport::server::Serve;
 use crate::transport::snapshots::SnapshotTransfers;
@@ -69,10 +69,10 @@ pub(crate) struct Shared {
     pub(crate) witness: Arc<Witness>,
     pub(crate) handshakes: AtomicUsize,
     /// Handshakes in progress, per address.
-    pub(crate) handshakes_by_address: Quota<IpAddr>,
+    pub(crate) handshakes_by_address: ConnectionCounts<IpAddr>,
     pub(crate) clients: AtomicUsize,
     /// Client connections, per certificate.
-    pub(crate) clients_by_certificate: Quota<Vec<u8>>,
+    pub(crate) clients_by_certificate: ConnectionCounts<Vec<u8>>,
     /// When this node's certificate expires.
     pub(crate) not_after: watch::Sender<SystemTime>,
     pub(crate) revoked: watch::Sender<RevokedCertificates>,

@@ -201,7 +201,7 @@ async fn a_revoked_certificate_is_disconnected_and_cannot_reconnect() {
 /// X9: a revocation list applies only to certificates of the CA that signed it. Both CAs may be
 /// trusted during a rotation.
 #[tokio::test]
-async fn a_list_of_the_old_authority_revokes_no_certificate_of_the_new() {
+async fn a_crl_of_the_old_ca_revokes_no_certificate_of_the_new_ca() {
     let (old_ca, new_ca) = (generate_ca(), generate_ca());
     let both_roots = vec![old_ca.certificate().clone(), new_ca.certificate().clone()];
     let crl = old_ca
@@ -559,7 +559,7 @@ async fn streams_that_are_never_finished_are_bounded() {
     let identity = node_identity(&ca, 3);
     let raw_client = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None));
     let raw_client = raw_client.await.unwrap();
-    let _hello = raw_client.settle(&raw::hello(3, 1)).await.unwrap();
+    let _hello_streams = raw_client.settle(&raw::hello(3, 1)).await.unwrap();
     node_1.wait_for_connection(3).await;
     let mut streams = Vec::new();
     for class in [1, 2] {

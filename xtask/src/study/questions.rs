@@ -164,12 +164,12 @@ impl Question {
         selected_variants: &[Variant],
         host_count: usize,
     ) -> anyhow::Result<Vec<Vec<String>>> {
-        let rows = self.rows(selected_variants);
-        if rows.is_empty() {
+        let variant_specs = self.rows(selected_variants);
+        if variant_specs.is_empty() {
             return Ok(Vec::new());
         }
-        let mut algorithm_args = vec![vec!["--algorithm".to_owned(), rows.join(",")]];
-        if self.study == Study::Failover && rows.iter().any(|row| row == "twophase") {
+        let mut algorithm_args = vec![vec!["--algorithm".to_owned(), variant_specs.join(",")]];
+        if self.study == Study::Failover && variant_specs.iter().any(|row| row == "twophase") {
             algorithm_args.push(split_args("--algorithm twophase --coordinator replicated"));
         }
         let common_args = self.arguments(study_flags, host_count)?;
@@ -182,7 +182,7 @@ impl Question {
     /// The prepared rows of each selected algorithm. One with options, or one that another crate
     /// registered, is its own row.
     fn rows(&self, selected_variants: &[Variant]) -> Vec<String> {
-        let mut rows = Vec::new();
+        let mut variant_specs = Vec::new();
         for variant in selected_variants {
             let name = variant.to_string();
             let prepared_rows = self.variants.split(',');
@@ -190,12 +190,12 @@ impl Question {
                 prepared_rows.filter(|row| row.split(':').next() == Some(name.as_str()));
             let custom_row = Some(name.as_str()).filter(|name| !NAMES.contains(name));
             for row in prepared_rows.chain(custom_row).map(str::to_owned) {
-                if !rows.contains(&row) {
-                    rows.push(row);
+                if !variant_specs.contains(&row) {
+                    variant_specs.push(row);
                 }
             }
         }
-        rows
+        variant_specs
     }
 
     fn arguments(

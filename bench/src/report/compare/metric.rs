@@ -92,7 +92,7 @@ impl Metric {
     }
 
     /// Whether two single runs differ by more than the noise of any of `rows` such pairs.
-    pub(super) fn is_large(&self, old: f64, new: f64, rows: usize) -> bool {
+    pub(super) fn is_large_difference(&self, old: f64, new: f64, rows: usize) -> bool {
         // The scatter is a rough estimate, so its tails are those of few degrees of freedom.
         let quantile = |rows: usize| critical_value(8, ALPHA / rows as f64);
         let (lower, higher) = (old.min(new), old.max(new));
@@ -104,7 +104,7 @@ impl Metric {
     /// Whether most pairs of one run from each report differ by a large factor in the same
     /// direction. If runs vary widely by themselves, the medians alone may differ that much by
     /// chance.
-    pub(super) fn is_mostly_large(
+    pub(super) fn most_pairs_differ_widely(
         &self,
         before: &[f64],
         after: &[f64],
@@ -114,7 +114,7 @@ impl Metric {
             .iter()
             .flat_map(|old| after.iter().map(move |new| (*old, *new)));
         let large_differences = pairs.filter(|(old, new)| {
-            self.is_large(*old, *new, 1) && Direction::of(*old, *new) == direction
+            self.is_large_difference(*old, *new, 1) && Direction::of(*old, *new) == direction
         });
         large_differences.count() as f64 >= MAJORITY_SHARE * (before.len() * after.len()) as f64
     }

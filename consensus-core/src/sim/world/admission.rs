@@ -143,8 +143,14 @@ impl Identities {
     }
 
     /// Whether the node at `node_index` accepts `peer`, which is at `peer_index`. The claim is
-    /// remembered only if the peer `is_up`.
-    fn admits(&mut self, node_index: usize, peer_index: usize, peer: NodeId, is_up: bool) -> bool {
+    /// remembered only if `is_peer_up`.
+    fn admits(
+        &mut self,
+        node_index: usize,
+        peer_index: usize,
+        peer: NodeId,
+        is_peer_up: bool,
+    ) -> bool {
         let [local, remote] =
             (self.nodes.get_disjoint_mut([node_index, peer_index])).expect("two nodes");
         let claim = &remote.claim;
@@ -156,7 +162,7 @@ impl Identities {
         if admission::admit(rosters, peer, claim, history).is_err() {
             return false;
         }
-        if is_up && local.accepted_claims[peer_index].as_ref() != Some(claim) {
+        if is_peer_up && local.accepted_claims[peer_index].as_ref() != Some(claim) {
             local.accepted_claims[peer_index] = Some(claim.clone());
             if self.bootstrap_mode != BootstrapDisks::Unknown && remote.disk.is_initial() {
                 local.bootstrap_disks[peer_index].get_or_insert(claim.disk);

@@ -68,7 +68,7 @@ fn unresolved_hosts_with(config: &Config, resolve: fn(&str) -> io::Result<()>) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::renewal::tests::TestDir;
+    use crate::node::new_disk::tests::TestDir;
     use net_quic::processes::free_addresses;
 
     #[test]

@@ -405,8 +405,8 @@ fn hosts_listed_in(directory: &Path) -> BTreeSet<(NodeId, HostAddress)> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::renewal::renew, *};
-    use crate::{exit_status::DONE, node::renewal::tests::TestDir};
+    use super::{super::new_disk::renew, *};
+    use crate::{exit_status::DONE, node::new_disk::tests::TestDir};
     use consensus_core::{kv::store::KeyValue, storage::wal};
     use consensus_node_core::{compiled, registry::Shipped};
     use net_quic::{node::ReplicaSettings, processes::free_addresses};

@@ -153,7 +153,7 @@ pub(super) fn explain_start_error(config: &Config, error: StartError) -> String 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::renewal::tests::TestDir;
+    use crate::node::new_disk::tests::TestDir;
     use net_quic::processes::free_addresses;
 
     #[test]

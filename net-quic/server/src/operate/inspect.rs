@@ -92,10 +92,10 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
 struct Members {
     addresses: BTreeMap<NodeId, Option<HostAddress>>,
     /// For each node, the number of groups in which it is a learner.
-    learner_groups: BTreeMap<NodeId, usize>,
+    learner_group_counts: BTreeMap<NodeId, usize>,
     /// For each node, the number of groups that list it as a voter although it does not
     /// participate, because a `--rejoin` was interrupted before it reached them.
-    left_out_groups: BTreeMap<NodeId, usize>,
+    inactive_voter_group_counts: BTreeMap<NodeId, usize>,
     group_count: usize,
     /// Whether every group has reported its members. Only then is an unlisted node known not to be
     /// a member.
@@ -104,8 +104,8 @@ struct Members {
 
 impl Members {
     fn of(memberships: Vec<Membership>, is_complete: bool) -> Self {
-        let (group_count, mut learner_groups) = (memberships.len(), BTreeMap::new());
-        let mut left_out_groups = BTreeMap::new();
+        let (group_count, mut learner_group_counts) = (memberships.len(), BTreeMap::new());
+        let mut inactive_voter_group_counts = BTreeMap::new();
         for group in &memberships {
             let votes = |node: &&NodeId| {
                 group
@@ -114,7 +114,7 @@ impl Members {
                     .is_some_and(|member_info| member_info.votes)
             };
             for node in group.left_out.iter().filter(votes) {
-                *left_out_groups.entry(*node).or_default() += 1;
+                *inactive_voter_group_counts.entry(*node).or_default() += 1;
             }
         }
         let members = memberships
@@ -122,14 +122,14 @@ impl Members {
             .flat_map(|membership| membership.members);
         let addresses = members.map(|(node, member_info)| {
             if !member_info.votes {
-                *learner_groups.entry(node).or_default() += 1;
+                *learner_group_counts.entry(node).or_default() += 1;
             }
             (node, member_info.address)
         });
         Self {
             addresses: addresses.collect(),
-            learner_groups,
-            left_out_groups,
+            learner_group_counts,
+            inactive_voter_group_counts,
             group_count,
             is_complete,
         }
@@ -143,8 +143,8 @@ impl Members {
     fn is_voter(&self, node: NodeId) -> Option<bool> {
         match self.addresses.contains_key(&node) {
             true => Some(
-                !self.learner_groups.contains_key(&node)
-                    && !self.left_out_groups.contains_key(&node),
+                !self.learner_group_counts.contains_key(&node)
+                    && !self.inactive_voter_group_counts.contains_key(&node),
             ),
             false => self.is_complete.then_some(false),
         }
@@ -156,16 +156,19 @@ impl Members {
         if self.excludes(node) {
             return Some("no member: stop it".to_owned());
         }
-        let [learner_groups, left_out_groups] = [&self.learner_groups, &self.left_out_groups]
-            .map(|group_counts| group_counts.get(&node).copied().unwrap_or_default());
+        let [learner_group_count, inactive_voter_group_count] = [
+            &self.learner_group_counts,
+            &self.inactive_voter_group_counts,
+        ]
+        .map(|group_counts| group_counts.get(&node).copied().unwrap_or_default());
         let scope = match self.group_count {
             1 => String::new(),
             group_count => format!(
                 " in {} of {group_count} groups",
-                learner_groups + left_out_groups
+                learner_group_count + inactive_voter_group_count
             ),
         };
-        match (learner_groups, left_out_groups) {
+        match (learner_group_count, inactive_voter_group_count) {
             (0, 0) => None,
             (_, 0) => Some(format!("does not vote{scope}: members --promote {node}")),
             _ => Some(format!(
@@ -278,8 +281,8 @@ fn leaderless_problem<'a>(statuses: impl Iterator<Item = &'a Value>) -> Option<S
 /// A node's status for `--json`, with a field that says whether it votes.
 fn with_votes_field(mut status: Value, votes: Option<bool>) -> Value {
     // Until the node has read its log, it is unknown whether the group has readmitted its disk.
-    let is_unread = status["members"].is_null() && !status["log"].is_null();
-    let votes = votes.filter(|votes| !(*votes && is_unread));
+    let is_log_unread = status["members"].is_null() && !status["log"].is_null();
+    let votes = votes.filter(|votes| !(*votes && is_log_unread));
     if let (Some(fields), Some(votes)) = (status.as_object_mut(), votes) {
         fields.insert("votes".to_owned(), votes.into());
     }

@@ -179,7 +179,7 @@ impl SimulatedClient {
             let started_at = cluster.world.elapsed();
             let result = self.call(session, body, &mut rng).await;
             let elapsed = cluster.world.elapsed() - started_at;
-            let mut run_stats = cluster.tally.borrow_mut();
+            let mut run_stats = cluster.run_stats.borrow_mut();
             let response = match result {
                 Ok(result) => {
                     run_stats.operations += 1;

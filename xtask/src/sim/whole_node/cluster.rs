@@ -76,7 +76,7 @@ pub(crate) struct Cluster {
     pub(super) has_faults: bool,
     pub(super) replicas: ReplicaStores,
     pub(super) databases: Databases,
-    pub(super) tally: Rc<RefCell<RunStats>>,
+    pub(super) run_stats: Rc<RefCell<RunStats>>,
 }
 
 pub(super) fn setup_failed(error: impl Error + 'static) -> Violation {
@@ -90,7 +90,7 @@ impl Cluster {
         launcher: Rc<dyn Launcher>,
         node_count: u16,
         settings: &Settings,
-        tally: Rc<RefCell<RunStats>>,
+        run_stats: Rc<RefCell<RunStats>>,
     ) -> Result<Rc<Self>, Violation> {
         let (path, addresses) = new_location(world, 0, node_count);
         let dir = ClusterDir::open_or_create(&path, &addresses).map_err(setup_failed)?;
@@ -101,9 +101,9 @@ impl Cluster {
             has_faults: settings.faults.is_none(),
             has_emulated_links: world.random(1..=3) == 1,
             has_huge_values: has_log && world.random(1..=10) == 1,
-            ..Self::new(world, launcher, (dir, path), node_count, tally)
+            ..Self::new(world, launcher, (dir, path), node_count, run_stats)
         };
-        cluster.tally.borrow_mut().reachable_situations = cluster.reachable_situations();
+        cluster.run_stats.borrow_mut().reachable_situations = cluster.reachable_situations();
         cluster.draw_conditions()?;
         Ok(cluster.start(0))
     }
@@ -163,7 +163,7 @@ impl Cluster {
         launcher: Rc<dyn Launcher>,
         (dir, path): (ClusterDir, Box<Path>),
         node_count: u16,
-        tally: Rc<RefCell<RunStats>>,
+        run_stats: Rc<RefCell<RunStats>>,
     ) -> Self {
         Self {
             world: world.clone(),
@@ -189,7 +189,7 @@ impl Cluster {
             has_faults: false,
             replicas: ReplicaStores::default(),
             databases: Databases::default(),
-            tally,
+            run_stats,
         }
     }
 
@@ -206,13 +206,13 @@ impl Cluster {
         // The same size, because the options may name quorum sizes.
         let node_count = self.initial_members.len() as u16;
         let (path, addresses) = new_location(&self.world, generation, node_count);
-        let (launcher, tally) = (Rc::clone(&self.launcher), Rc::clone(&self.tally));
+        let (launcher, run_stats) = (Rc::clone(&self.launcher), Rc::clone(&self.run_stats));
         let dir = create(&path, &addresses)?;
         let cluster = Self {
             hosted_groups,
             shards: self.shards,
             has_faults: self.has_faults,
-            ..Self::new(&self.world, launcher, (dir, path), node_count, tally)
+            ..Self::new(&self.world, launcher, (dir, path), node_count, run_stats)
         };
         Ok(cluster.start(generation))
     }
@@ -339,20 +339,32 @@ impl Cluster {
     }
 
     pub(super) fn count_check(&self, property: &'static str, count: u64) {
-        *self.tally.borrow_mut().checks.entry(property).or_default() += count;
+        *self
+            .run_stats
+            .borrow_mut()
+            .checks
+            .entry(property)
+            .or_default() += count;
     }
 
     /// Fails the run at its end. For checks that run on a node.
     pub(super) fn report_violation(&self, property: &'static str, detail: String) {
         self.world
             .note(format_args!("{property} is violated: {detail}"));
-        let mut tally = self.tally.borrow_mut();
-        tally.violation.get_or_insert(violation(property, detail));
+        let mut run_stats = self.run_stats.borrow_mut();
+        run_stats
+            .violation
+            .get_or_insert(violation(property, detail));
     }
 
     pub(super) fn count_procedure(&self, name: &'static str) {
         self.world.note(format_args!("operator: {name} is done"));
-        *self.tally.borrow_mut().procedures.entry(name).or_default() += 1;
+        *self
+            .run_stats
+            .borrow_mut()
+            .procedures
+            .entry(name)
+            .or_default() += 1;
     }
 }
 

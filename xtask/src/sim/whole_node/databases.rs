@@ -165,7 +165,7 @@ async fn transact(
         Ok(transaction) => (Some(transaction), Outcome::Commit),
         Err(TransactionError::Aborted { transaction, .. }) => (Some(transaction), Outcome::Abort),
         Err(error) if error.is_unknown() => {
-            cluster.tally.borrow_mut().unknown_operations += 1;
+            cluster.run_stats.borrow_mut().unknown_operations += 1;
             return Ok(());
         }
         Err(error) => {
@@ -179,7 +179,7 @@ async fn transact(
     let Some(transaction) = transaction else {
         return Ok(());
     };
-    cluster.tally.borrow_mut().operations += 1;
+    cluster.run_stats.borrow_mut().operations += 1;
     if cluster.one_in(4)
         && let Ok(Some(queried_outcome)) = transactions.outcome(transaction).await
         && queried_outcome != reported_outcome

@@ -178,7 +178,7 @@ pub(super) fn run(
             let result = run_scenario(&cluster, &settings, &faults).await;
             // What a node has reported is the cause rather than the consequence.
             cluster
-                .tally
+                .run_stats
                 .borrow_mut()
                 .violation
                 .take()

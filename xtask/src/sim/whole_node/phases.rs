@@ -88,7 +88,7 @@ pub(super) async fn run(
         }
     }
     let mut backup = run_fault_phase(operator, settings.operations).await?;
-    if !has_databases && cluster.tally.borrow().operations == 0 {
+    if !has_databases && cluster.run_stats.borrow().operations == 0 {
         // The faults have left no quorum, and the final checks would have no data.
         clients::run(cluster, history, 20, CALM_PHASE_DURATION / 3).await?;
     }
@@ -110,7 +110,7 @@ pub(super) async fn run(
         backup = run_fault_phase(operator, settings.operations / 4)
             .await?
             .or(backup);
-        let run_stats = cluster.tally.borrow();
+        let run_stats = cluster.run_stats.borrow();
         let lacks_procedures = is_log
             && !maintenance_faults.is_empty()
             && run_stats.membership_procedures() < DEEP_PROCEDURES;

@@ -100,7 +100,10 @@ impl RunStats {
 
 impl Cluster {
     pub(super) fn record_situation(&self, situation: &'static str) {
-        self.tally.borrow_mut().reached_situations.insert(situation);
+        self.run_stats
+            .borrow_mut()
+            .reached_situations
+            .insert(situation);
     }
 
     pub(super) fn reachable_situations(&self) -> Vec<&'static str> {
