@@ -252,7 +252,9 @@ impl Paxos {
             preemptions: 0,
             retransmissions: IgnoredInEq(0),
         };
-        self.slots[slot].proposal = Some(Box::new(proposal));
+        // Replacing a proposal would leave its requests without a response.
+        let replaced_proposal = self.slots[slot].proposal.replace(Box::new(proposal));
+        assert!(replaced_proposal.is_none(), "one proposal per key");
         self.probe_peers(effects);
         if self.claim_round_zero(slot, version) && token.is_some() {
             self.round_zero_claims.push_back(number);
@@ -408,6 +410,11 @@ impl Paxos {
         let Some(proposal) = self.slots.proposal_mut(slot) else {
             return;
         };
+        // A second phase 2 could offer another value under the same ballot [Lamport01 §2.2].
+        assert!(
+            !matches!(proposal.phase, Phase::Accepting { .. }),
+            "one value per ballot"
+        );
         let is_unconstrained = highest_acceptance.is_none();
         let value =
             highest_acceptance.map_or_else(|| proposal.value.clone(), |accepted| accepted.value);
