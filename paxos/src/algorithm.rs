@@ -86,7 +86,7 @@ impl Algorithm for Paxos {
     /// Paxos works with any round-trip time, because a timeout that is too short only causes
     /// retransmissions. However, proposers livelock if their backoff is shorter than a round, and a
     /// reader preempts a proposer if it waits less than the proposer's last round trip. The
-    /// defaults suit a round trip of up to a fifth of [`Options::resend_timeout`].
+    /// defaults suit a round trip of up to a fifth of [`Options::resend`].
     fn timeouts(options: &Options) -> Option<Timeouts> {
         let defaults = Options::default();
         let has_default_waits = (options.resend, options.repair)

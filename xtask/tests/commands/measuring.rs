@@ -422,7 +422,7 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
         "{recorded_environment}"
     );
 
-    // Avoid `fs::program_copy`: a process that another test starts meanwhile would keep the file open for
+    // Avoid `fs::copy`: a process that another test starts meanwhile would keep the file open for
     // writing.
     let copy_status = Command::new("cp").arg(program).arg(&program_copy).status();
     assert!(copy_status.expect("there is cp").success());
