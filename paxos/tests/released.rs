@@ -10,7 +10,7 @@ mod planted_bugs {
     use paxos::Fault;
 
     #[test]
-    fn a_planted_bug_has_its_former_name_too() {
+    fn paxos_fault_is_an_alias_of_planted_bug() {
         let fault: Fault = Fault::PromiseBeforeDisk;
         assert!(Fault::ALL.contains(&fault));
         let options = paxos::Options {

@@ -10,7 +10,7 @@ mod planted_bugs {
     use raft::Fault;
 
     #[test]
-    fn a_planted_bug_has_its_former_name_too() {
+    fn raft_fault_is_an_alias_of_planted_bug() {
         let fault: Fault = Fault::VoteBeforeDisk;
         assert!(Fault::ALL.contains(&fault));
         let options = raft::Options {

@@ -74,7 +74,7 @@ fn direct_and_buffered_writes_produce_identical_logs() {
 }
 
 #[test]
-fn no_crash_loses_an_acknowledged_record() {
+fn no_crash_loses_a_record_acknowledged_after_a_direct_write() {
     let disk = direct_io_disk(BLOCK_BYTES);
     disk.start_recording();
     let (mut opened, reports) = open(&disk);

@@ -5,7 +5,7 @@ use consensus_core::{Index, Input, Members, NodeId};
 use multipaxos::{Config, Message, Options};
 
 #[test]
-fn zero_in_flight_limits_are_rejected() {
+fn zero_limits_on_accepts_in_flight_are_rejected() {
     let zero_limits = [
         Options {
             inflight_accepts_max: 0,

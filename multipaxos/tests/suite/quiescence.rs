@@ -58,7 +58,7 @@ fn explore(precondition: fn(&State<MultiPaxos>) -> bool, reports_max: u8) -> Exp
 }
 
 #[test]
-fn no_order_of_reports_and_messages_leaves_a_group_without_a_leader() {
+fn no_order_of_reports_and_messages_leaves_a_quiescing_group_without_a_leader() {
     explore(|state| survivors_have_leader(state, None), 2).assert_complete(
         "going to rest",
         10_000,

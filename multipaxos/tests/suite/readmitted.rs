@@ -207,7 +207,7 @@ fn a_new_disk_does_not_forget_its_admission_in_a_crash() {
 /// The node's configuration lists the other initial members, and a replica would mistake them
 /// for the membership.
 #[test]
-fn a_new_disk_takes_no_snapshot_with_the_membership_that_it_guesses() {
+fn a_new_disk_takes_no_snapshot_before_the_slot_of_a_known_membership() {
     let accepts_snapshot = |disk, index| {
         let mut cluster = isolated_node_3(disk, 3);
         let manifest = Manifest {

@@ -8,7 +8,7 @@ use consensus_core::{
 use raft::Config;
 
 #[test]
-fn zero_in_flight_limits_are_rejected() {
+fn zero_limits_on_appends_in_flight_are_rejected() {
     let zero_limits = [
         Config {
             inflight_appends_max: 0,

@@ -82,7 +82,7 @@ const NARROW_BOUNDS: Bounds = Bounds {
 };
 
 #[test]
-fn no_order_of_reports_and_messages_leaves_a_group_without_a_leader() {
+fn no_order_of_reports_and_messages_leaves_a_new_group_without_a_leader() {
     explore(|raft| raft.may_rest(0), 3, NARROW_BOUNDS, 2).assert_complete("quiescing", 10_000, &[]);
 }
 

@@ -155,7 +155,7 @@ fn the_version_of_the_roster_changes_with_the_roster() {
 /// The node's configuration lists the other initial members, and a follower would mistake them
 /// for the membership.
 #[test]
-fn a_new_disk_takes_no_snapshot_with_the_membership_that_it_guesses() {
+fn a_new_disk_takes_no_snapshot_before_its_log_has_a_membership_entry() {
     let takes_snapshot = |disk, kind| {
         let position = Place {
             first: Index(1),

@@ -127,7 +127,7 @@ fn the_work_of_a_finished_transaction_is_dropped() {
 }
 
 #[test]
-fn timeouts_may_have_their_maximum_values() {
+fn the_vote_timeout_and_the_delay_bound_may_have_their_maximum_values() {
     let huge_timeout_options = Options {
         votes: Duration::MAX,
         ..Options::default()

@@ -131,7 +131,7 @@ mod planted {
     }
 
     #[test]
-    fn a_yes_vote_sent_before_the_sync_is_found() {
+    fn a_yes_vote_sent_before_the_sync_is_found_in_classic_mode() {
         assert_bug_found(PlantedBug::VoteBeforeDisk, Mode::Classic, 2, NO_CRASHES);
     }
 
@@ -141,7 +141,7 @@ mod planted {
     }
 
     #[test]
-    fn a_missing_vote_counted_as_yes_is_found() {
+    fn a_missing_vote_counted_as_yes_is_found_in_quorum_mode() {
         assert_bug_found(PlantedBug::SilenceIsConsent, Mode::Quorum, 3, NO_CRASHES);
     }
 

@@ -84,7 +84,7 @@ fn has_record(cluster: &mut Cluster, node: u16, predicate: impl Fn(&Record) -> b
 
 /// A coordinator that still waits for votes may abort \[Skeen81\]: a missing vote counts as no.
 #[test]
-fn a_missing_vote_aborts_in_time() {
+fn a_resource_that_does_not_vote_causes_an_abort_in_time() {
     for mode in MODES {
         let mut cluster = cluster(3, mode);
         cluster.silent = vec![3];
@@ -475,7 +475,7 @@ fn done_may_be_sent_twice() {
 
 /// Sample messages and a record round-trip through their encoding.
 #[test]
-fn messages_and_records_round_trip() {
+fn three_phase_messages_and_records_round_trip() {
     let (transaction, epoch) = (
         T,
         Epoch {

@@ -165,7 +165,7 @@ mod planted {
     }
 
     #[test]
-    fn an_invalid_early_send_is_found() {
+    fn an_outcome_reported_to_a_client_before_the_sync_is_found() {
         let requests = [begin(1, &[1, 2]), yes(1), yes(2)];
         assert_bug_found(
             PlantedBug::WrongEarly,

@@ -144,7 +144,7 @@ fn an_invalid_transaction_is_rejected() {
 
 /// A missing vote causes an abort, whose reason names the participant.
 #[test]
-fn a_missing_vote_aborts_in_time() {
+fn an_unreachable_participant_causes_an_abort_in_time() {
     let mut cluster = cluster(3, &Options::default());
     cluster.begin(1, &[2, 3]);
     cluster.settle_without(&[3]);
@@ -160,7 +160,7 @@ fn a_missing_vote_aborts_in_time() {
 
 /// Sample messages and a record round-trip through their encoding.
 #[test]
-fn messages_and_records_round_trip() {
+fn two_phase_messages_and_records_round_trip() {
     let transaction = first(3);
     let messages = [
         Message::Prepare {

@@ -312,7 +312,7 @@ fn a_timeout_names_the_node_that_is_silent() {
 }
 
 #[test]
-fn timeouts_may_have_their_maximum_values() {
+fn the_resend_and_inquiry_timeouts_may_have_their_maximum_values() {
     let options = Options {
         resend: Duration::MAX,
         inquire: Duration::MAX,

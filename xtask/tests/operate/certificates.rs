@@ -299,7 +299,7 @@ fn the_old_authority_stays_for_a_certificate_whose_key_is_elsewhere() {
 }
 
 #[test]
-fn an_invalid_certificate_file_does_not_block_other_renewals() {
+fn certs_renew_skips_foreign_files_and_reports_an_invalid_one() {
     let directory = TestDir::new("certs-stray");
     directory.expect_exit(0, &["certs", "new", "--nodes", "1"]);
     let file = |name: &str| directory.0.join("new").join(name);

@@ -107,7 +107,7 @@ fn a_rejoined_raft_node_serves_nothing_while_the_voters_are_paused() {
 }
 
 #[test]
-fn a_new_node_catches_up_after_all_initial_members_were_replaced() {
+fn a_server_is_added_and_promoted_after_all_initial_members_were_replaced() {
     for algorithm in ["multipaxos", "raft"] {
         let directory = TestDir::new(&format!("all-replaced-{algorithm}"));
         let mut cluster = Cluster::bootstrap(&directory, algorithm);

@@ -81,7 +81,7 @@ fn renewal_restarts_the_lease() {
 
 /// Every replica must reach the same state, even from a log written by an earlier version.
 #[test]
-fn lease_in_an_old_log_keeps_its_expiry() {
+fn session_in_an_old_log_keeps_its_expiry() {
     let mut service = Service::default();
     tick(&mut service, 1, 100);
     execute(&mut service, 10, &Operation::EarlierOpen { lease: 100 });
@@ -116,7 +116,7 @@ fn lock_is_not_reassigned_while_the_holder_considers_it_valid() {
 }
 
 #[test]
-fn lease_that_overflows_the_clock_never_expires() {
+fn lock_is_kept_if_its_lease_overflows_the_clock() {
     let mut service = Service::default();
     tick(&mut service, 1, 0);
     tick(&mut service, 2, 5);
@@ -175,7 +175,7 @@ fn operation() -> impl Strategy<Value = Operation> {
 
 proptest! {
     #[test]
-    fn no_client_command_crashes_a_node(
+    fn no_client_command_crashes_the_lock_service(
         operations in proptest::collection::vec(operation(), 0..40),
         noise in proptest::collection::vec(any::<u8>(), 0..40),
     ) {

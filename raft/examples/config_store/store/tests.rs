@@ -24,7 +24,7 @@ fn restored(store: &Store) -> Store {
 }
 
 #[test]
-fn lease_that_overflows_the_clock_never_expires() {
+fn key_is_kept_if_its_lease_overflows_the_clock() {
     let mut store = Store::default();
     execute(&mut store, 1, &tick(1, 0));
     execute(&mut store, 2, &tick(1, 5));
@@ -304,7 +304,7 @@ fn operation() -> impl Strategy<Value = Operation> {
 
 proptest! {
     #[test]
-    fn no_client_command_crashes_a_node(
+    fn no_client_command_crashes_the_store(
         operations in proptest::collection::vec(operation(), 0..40),
         noise in proptest::collection::vec(any::<u8>(), 0..40),
     ) {

@@ -185,7 +185,7 @@ fn a_state_on_disk_has_each_command_applied_once() {
 }
 
 #[test]
-fn replicas_on_disk_agree_when_checkpoints_truncate_their_logs() {
+fn replicas_on_disk_agree_whether_flushes_are_immediate_or_lag() {
     for flush in [FlushMode::Immediately, FlushMode::Lagging] {
         let totals = OnDiskStore::machine_test_with(None, flush).hold::<Raft>(0..100);
         println!("{:?}, {:?}", totals.snapshots, totals.checks);
