@@ -20,7 +20,10 @@ mod error;
 mod format;
 mod incoming;
 mod outgoing;
+mod receiving;
+mod retirement;
 mod undeleted;
+mod writing;
 
 pub use backup::Backup;
 pub use error::SnapshotError;
@@ -38,7 +41,7 @@ use crate::{
 };
 use bytes::Bytes;
 use error::io_error;
-use format::{Piece, Scanner, Writer};
+use format::{Piece, Scanner};
 use std::{
     borrow::ToOwned,
     boxed::Box,
@@ -323,15 +326,6 @@ impl SnapshotStore {
         manifests.rfind(|manifest| manifest.id.is_self_contained())
     }
 
-    /// Keeps the newest full snapshot, now or later, from being retired in favour of a checkpoint.
-    /// Checkpoints are frequent, and would delete it before a transfer can open or resume it.
-    #[must_use]
-    pub fn retain_full(&self) -> Retained {
-        Retained {
-            _retainers: Arc::clone(&self.retainers),
-        }
-    }
-
     /// The errors of the stored snapshots that failed verification.
     #[must_use]
     pub fn damage(&self) -> Vec<SnapshotError> {
@@ -363,86 +357,6 @@ impl SnapshotStore {
         Err(error)
     }
 
-    /// Stores a snapshot, which is durable when this returns. Does nothing if it is already stored.
-    /// Returns the manifest with its size filled in.
-    ///
-    /// If a corrupt snapshot exists at the same index, the new one replaces it and takes over its
-    /// ID: the log may refer to that ID, and the state at an index is the same on every node. The
-    /// bytes may differ, so the new file is given a different size, which makes a node that has
-    /// received part of the old file start over.
-    ///
-    /// # Errors
-    /// On an I/O error. No partial file is left behind, even if `chunks` panics, and earlier
-    /// snapshots are unaffected.
-    #[doc(alias = "store")]
-    pub fn keep(
-        &self,
-        manifest: &Manifest,
-        chunks: impl Iterator<Item = Bytes>,
-    ) -> Result<Manifest, SnapshotError> {
-        self.keep_while(manifest, chunks, || true)
-    }
-
-    /// Like [`keep`](Self::keep), but fails with [`SnapshotError::Stopped`] if `should_continue`
-    /// returns `false` after a chunk or at the end. Once it has returned `false`, it must keep
-    /// doing so.
-    ///
-    /// # Errors
-    /// The same as [`keep`](Self::keep).
-    pub fn keep_while(
-        &self,
-        manifest: &Manifest,
-        chunks: impl Iterator<Item = Bytes>,
-        should_continue: impl Fn() -> bool,
-    ) -> Result<Manifest, SnapshotError> {
-        if let Some(stored_manifest) = self.claim_intact(manifest.id, Origin::Taken) {
-            return Ok(stored_manifest);
-        }
-        let snapshots = self.lock();
-        let kind_of = |id: &SnapshotId| (id.is_checkpoint(), id.is_self_contained());
-        let same_kind = snapshots
-            .iter()
-            .filter(|(id, _)| kind_of(id) == kind_of(&manifest.id));
-        let mut damaged_snapshots = same_kind.filter(|(_, stored)| stored.is_damaged());
-        let damaged_snapshot = damaged_snapshots.find(|(_, stored)| stored.index == manifest.index);
-        let damaged_snapshot = damaged_snapshot.map(|(id, stored)| (*id, stored.clone()));
-        drop(snapshots);
-        let manifest = &Manifest {
-            id: damaged_snapshot.as_ref().map_or(manifest.id, |(id, _)| *id),
-            ..manifest.clone()
-        };
-        // The sizes that the corrupt file has or had, which the new file must avoid.
-        let damaged_lengths = damaged_snapshot.map_or_else(Vec::new, |(_, stored)| {
-            let file = self.files().open(&stored.path);
-            let length = file.and_then(|file| file.length()).ok();
-            stored.size.into_iter().chain(length).collect()
-        });
-        let path = self.temp_path(manifest, WRITING_EXTENSION);
-        let file = self.create(&path)?;
-        // Iterating the chunks runs application code, which may panic.
-        let mut guard = TempFileGuard {
-            store: self,
-            path: &path,
-            is_complete: false,
-        };
-        let direct_file = self.files().open_direct(&path);
-        let result = Writer::new((&*file, direct_file), &path, damaged_lengths)
-            .write(self.cluster, manifest, chunks, &should_continue)
-            .and_then(|size| {
-                if !should_continue() {
-                    return Err(SnapshotError::Stopped { file: path.clone() });
-                }
-                let manifest = Manifest {
-                    size,
-                    ..manifest.clone()
-                };
-                self.publish(&path, &manifest, Origin::Taken)
-                    .map(|()| manifest)
-            });
-        guard.is_complete = result.is_ok();
-        result
-    }
-
     /// Renames a complete, synced file to its final name and syncs the directory.
     fn publish(
         &self,
@@ -461,75 +375,6 @@ impl SnapshotStore {
         let index_and_id = (manifest.index, manifest.id);
         self.register(index_and_id, path, Ok(manifest.clone()), true, origin);
         Ok(())
-    }
-
-    /// Starts receiving another node's snapshot of `manifest.size` bytes. Returns `None` if it is
-    /// already stored.
-    ///
-    /// # Errors
-    /// On an I/O error.
-    pub fn receive(&self, manifest: &Manifest) -> Result<Option<Incoming>, SnapshotError> {
-        if self.claim_intact(manifest.id, Origin::Received).is_some() {
-            return Ok(None);
-        }
-        // An ignored snapshot may occupy the space of this one. A failed deletion is retried.
-        let _ = self.delete_unused(&mut self.lock(), |_, stored| stored.is_ignored());
-        let path = self.temp_path(manifest, INCOMING_EXTENSION);
-        let file = self.create(&path)?;
-        Ok(Some(Incoming::new(manifest.clone(), file, path)))
-    }
-
-    /// Verifies a fully received snapshot and stores it. It is durable when this returns.
-    ///
-    /// # Errors
-    /// If the file differs from the one that was sent, or on an I/O error. The file is then deleted
-    /// and may be sent again.
-    pub fn finish(&self, incoming: Incoming) -> Result<(), SnapshotError> {
-        let Incoming {
-            manifest,
-            file,
-            path,
-            ..
-        } = incoming;
-        let result = file
-            .sync()
-            .map_err(io_error("sync", &path))
-            .and_then(|()| self.verify(&path, manifest.id))
-            .and_then(|verified_manifest| {
-                if (
-                    verified_manifest.index,
-                    verified_manifest.epoch,
-                    verified_manifest.size,
-                ) == (manifest.index, manifest.epoch, manifest.size)
-                {
-                    self.publish(&path, &verified_manifest, Origin::Received)
-                } else {
-                    Err(SnapshotError::Damaged {
-                        file: path.clone(),
-                        offset: 0,
-                        what: "it is not the snapshot that was announced",
-                    })
-                }
-            });
-        if result.is_err() {
-            self.delete_incomplete(&path);
-        }
-        result
-    }
-
-    /// Records that the log has not adopted a received snapshot that is ahead of it. Call this at
-    /// most once per delivery. The file stays until another snapshot arrives or space is short,
-    /// because the sender may offer it again.
-    #[doc(hidden)]
-    pub fn mark_ignored(&self, id: SnapshotId) {
-        if let Some(stored) = self.lock().get_mut(&id) {
-            stored.delivery_count = stored.delivery_count.saturating_sub(1);
-        }
-    }
-
-    /// Abandons a partially received snapshot.
-    pub fn discard(&self, incoming: Incoming) {
-        self.delete_incomplete(&incoming.path);
     }
 
     fn lookup(&self, id: SnapshotId) -> Result<(PathBuf, Manifest, Arc<()>), SnapshotError> {
@@ -584,123 +429,6 @@ impl SnapshotStore {
         let (path, manifest, reader_guard) = self.lookup(id)?;
         let file = self.files().open(&path).map_err(io_error("open", &path))?;
         Ok(Outgoing::new(manifest.size, file, path, reader_guard))
-    }
-
-    /// Deletes the snapshots older than `id`, including corrupt ones, unless they are being read.
-    /// Call this once the log record that refers to `id` is durable. Returns the number deleted.
-    ///
-    /// # Errors
-    /// If a deletion fails. The other files are still deleted, and the failed one is retried before
-    /// the next snapshot is written.
-    pub fn retire_before(&self, id: SnapshotId) -> Result<usize, SnapshotError> {
-        let obsolete: Vec<PathBuf> = {
-            let mut snapshots = self.lock();
-            let full_snapshots = snapshots.iter().filter(|(id, _)| !id.is_checkpoint());
-            let retained_full_snapshot =
-                full_snapshots.map(|(id, stored)| (stored.index, *id)).max();
-            let retained_full_snapshot =
-                retained_full_snapshot.filter(|_| Arc::strong_count(&self.retainers) > 1);
-            let Some(Ok(current_manifest)) =
-                snapshots.get(&id).map(|stored| stored.manifest.clone())
-            else {
-                return Ok(0);
-            };
-            let is_obsolete = |stored: &StoredSnapshot| {
-                let is_ours = stored.manifest.is_ok() || stored.is_damaged();
-                is_ours
-                    && stored.index < current_manifest.index
-                    && Arc::strong_count(&stored.readers) == 1
-            };
-            let (obsolete, remaining_snapshots) =
-                core::mem::take(&mut *snapshots)
-                    .into_iter()
-                    .partition::<SortedMap<_, _>, _>(|(id, stored)| {
-                        is_obsolete(stored) && retained_full_snapshot != Some((stored.index, *id))
-                    });
-            *snapshots = remaining_snapshots;
-            obsolete.into_values().map(|stored| stored.path).collect()
-        };
-        let deletion_results = obsolete
-            .iter()
-            .map(|path| self.failed_deletions.delete(self.files(), path));
-        let errors = deletion_results.filter_map(Result::err).collect::<Vec<_>>();
-        errors.into_iter().next().map_or(Ok(obsolete.len()), Err)
-    }
-
-    /// Deletes the snapshots that an earlier process completed but never recorded in the log. They
-    /// are newer than `current_id`, which the log durably refers to, so only the next snapshot would
-    /// retire them, and they may occupy its space. The same holds for a second snapshot at the
-    /// index of `current_id`: a node may both take and receive one there, and the log keeps the first.
-    /// It also holds for a received snapshot that the log, committed to `commit_index`, no longer needs,
-    /// or that it has ignored.
-    ///
-    /// # Errors
-    /// If a deletion fails. It is retried before the next snapshot is written.
-    #[doc(hidden)]
-    pub fn retire_orphans(
-        &self,
-        current_id: Option<SnapshotId>,
-        commit_index: Index,
-    ) -> Result<(), SnapshotError> {
-        let mut snapshots = self.lock();
-        let current_index = match current_id.map(|id| snapshots.get(&id)) {
-            None => Index::ZERO,
-            Some(Some(stored)) if stored.manifest.is_ok() => stored.index,
-            // An orphan may be the only intact copy of the state.
-            Some(_) => return Ok(()),
-        };
-        // Only a snapshot of another kind can replace the current one at its index.
-        let kind_of = |id: SnapshotId| (id.is_checkpoint(), id.is_self_contained());
-        self.delete_unused(&mut snapshots, |id, stored| {
-            let is_duplicate = stored.index == current_index
-                && current_id.is_some_and(|current_id| {
-                    current_id != *id && kind_of(current_id) == kind_of(*id)
-                });
-            let is_unrecorded = stored.index > current_index
-                && match stored.origin {
-                    Origin::Inherited => true,
-                    Origin::Received => stored.index <= commit_index || stored.is_ignored(),
-                    Origin::Taken => false,
-                };
-            is_duplicate || is_unrecorded
-        })
-    }
-
-    /// Deletes the intact snapshots that match `is_unused` and have no reader. The caller holds the
-    /// lock throughout, so that no writer reuses a name before its file is deleted.
-    fn delete_unused(
-        &self,
-        snapshots: &mut SortedMap<SnapshotId, StoredSnapshot>,
-        is_unused: impl Fn(&SnapshotId, &StoredSnapshot) -> bool,
-    ) -> Result<(), SnapshotError> {
-        let mut result = Ok(());
-        snapshots.retain(|id, stored| {
-            let is_orphan = is_unused(id, stored)
-                && Arc::strong_count(&stored.readers) == 1
-                && stored.manifest.is_ok();
-            if is_orphan
-                && let Err(error) = self.failed_deletions.delete(self.files(), &stored.path)
-            {
-                result = Err(error);
-            }
-            !is_orphan
-        });
-        result
-    }
-}
-
-/// Guards a file that is being written, and deletes it unless it is completed.
-struct TempFileGuard<'a> {
-    store: &'a SnapshotStore,
-    path: &'a Path,
-    is_complete: bool,
-}
-
-impl Drop for TempFileGuard<'_> {
-    fn drop(&mut self) {
-        if !self.is_complete {
-            self.store.delete_incomplete(self.path);
-        }
     }
 }
 
