@@ -105,6 +105,11 @@ impl TwoPhase {
         let Some(participation) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
+        // A participant of a two-phase transaction must leave a commit to the coordinator.
+        assert!(
+            matches!(participation.state, State::Working { one_phase: true }),
+            "a participant decides only a delegated transaction, and only once: {transaction:?}"
+        );
         match vote {
             Vote::Yes { redo } => {
                 let redo = resource_redo(redo);

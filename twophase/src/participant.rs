@@ -83,7 +83,12 @@ impl TwoPhase {
             participants,
             state,
         };
-        self.participant.parts.insert(transaction, participation);
+        // A second request to the resource could produce another vote.
+        let replaced_part = self.participant.parts.insert(transaction, participation);
+        assert!(
+            replaced_part.is_none(),
+            "a participant works on {transaction:?} only once"
+        );
         // The request to the resource depends on no record and does not bind this node.
         let early_send_reason = Early::Authority(Lsn::ZERO);
         effects.emit_early(Event::Prepare { transaction, work }, early_send_reason);
@@ -149,6 +154,12 @@ impl TwoPhase {
         let Some(participation) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
+        assert!(
+            matches!(participation.state, State::Working { one_phase: false }),
+            "a vote never changes: {transaction:?}"
+        );
+        // A yes vote gives up the right to abort, even after a crash. The vote therefore waits for
+        // this record, which holds the data to commit and the nodes to ask for the outcome.
         let oldest_record = OldestRecord::new(effects.persist(Record::Prepared {
             transaction,
             presumption: participation.presumption,
@@ -369,9 +380,15 @@ impl TwoPhase {
             State::Prepared(in_doubt_state) => (true, is_read_only(&in_doubt_state.redo)),
             _ => (false, false),
         };
+        assert!(
+            was_prepared || matches!(participation.state, State::Working { .. }),
+            "a decision never changes: {transaction:?}"
+        );
         participation.state = State::Aborted { is_applied: false };
         self.participant.in_doubt.remove(&transaction);
         let record = Record::Aborted { transaction };
+        // After the acknowledgement, the coordinator forgets the abort, so the record must be
+        // durable. Under presumed abort, an inquiry replaces a lost record [Mohan86].
         if participation.presumption.acknowledges(Outcome::Abort) {
             effects.persist(record);
         } else if was_prepared {

@@ -259,6 +259,13 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) {
         let participation = self.participant.parts.get(&transaction);
+        assert!(
+            matches!(
+                participation.map(|participation| &participation.state),
+                None | Some(State::Working { .. } | State::VotedNo { .. })
+            ),
+            "a participant aborts by itself only before it votes to commit: {transaction:?}"
+        );
         let is_applied = !participation
             .is_some_and(|participation| matches!(participation.state, State::Working { .. }));
         let participation = Part {

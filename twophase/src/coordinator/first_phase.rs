@@ -225,6 +225,8 @@ impl TwoPhase {
             yes_voters: NodeSet::default(),
             working: NodeSet::default(),
         };
+        // Without this record, a coordinator that crashed before deciding would tell the prepared
+        // participants its presumption, commit, although others may have voted no [Mohan86].
         if live_transaction.presumption == Presumption::Commit {
             let nodes = match &live_transaction.phase {
                 Phase::Collecting { missing, .. } => missing.keys().copied().collect(),

@@ -66,6 +66,21 @@ pub(crate) enum Phase {
     },
 }
 
+impl LiveTransaction {
+    /// Whether a participant may be in doubt about an outcome that the presumption does not supply.
+    fn may_owe_outcome(&self) -> bool {
+        match &self.phase {
+            Phase::Greeting { .. } | Phase::Delegated { .. } => false,
+            Phase::Collecting { .. } => true,
+            Phase::Decided {
+                outcome,
+                unacknowledged,
+                ..
+            } => self.presumption.acknowledges(*outcome) && !unacknowledged.is_empty(),
+        }
+    }
+}
+
 impl Phase {
     /// The nodes other than `own_id` that were sent large work and have not responded, each with the
     /// size of its work.

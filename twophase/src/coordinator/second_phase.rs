@@ -41,6 +41,10 @@ impl TwoPhase {
         else {
             return;
         };
+        assert!(
+            outcome == Outcome::Abort || missing.is_empty(),
+            "a commit needs every vote: {transaction:?}"
+        );
         // Notify the yes voters and, on abort, also the participants that have not voted: they may
         // have prepared.
         let mut recipients = core::mem::take(yes_voters);
@@ -56,6 +60,7 @@ impl TwoPhase {
         live_transaction.rounds = 0;
         live_transaction.since = self.now;
         effects.cancel_timer(Timer::Votes(transaction));
+        // The gate holds the response and the messages until a forced record is durable.
         self.write_decision(transaction, outcome, &recipients, effects);
         self.notify_client(transaction, outcome, &reason, effects);
         self.send_decision(transaction, None, effects);
@@ -92,6 +97,7 @@ impl TwoPhase {
             },
         };
         match (live_transaction.presumption, outcome) {
+            // A coordinator without a record responds with abort anyway [Mohan86].
             (Presumption::Abort, Outcome::Abort) => {}
             // All participants were read-only, so none will inquire.
             (Presumption::Abort, Outcome::Commit) if recipients.is_empty() => {}
@@ -99,9 +105,13 @@ impl TwoPhase {
             (Presumption::Commit, Outcome::Abort) => live_transaction
                 .oldest_record
                 .depend_on(effects.persist_lazily(record)),
+            // All participants were read-only, so no data depends on the outcome. The record only
+            // cancels `Collecting`.
             (Presumption::Commit, Outcome::Commit) if recipients.is_empty() => {
                 effects.persist_lazily(record);
             }
+            // A commit takes effect when this record is durable. Even presumed commit must force
+            // it, because recovery would otherwise find only `Collecting`, and abort [Mohan86].
             (Presumption::Abort | Presumption::Commit, Outcome::Commit)
             | (Presumption::Nothing, _) => live_transaction
                 .oldest_record
@@ -195,6 +205,7 @@ impl TwoPhase {
         unacknowledged.remove(&from);
         if unacknowledged.is_empty() || planted!(self.config, ForgetsEarly) {
             effects.cancel_timer(Timer::Acknowledgements(transaction));
+            // If this record is lost, recovery resends the decision and is acknowledged again.
             effects.persist_lazily(Record::End { transaction });
             let was_oldest = self.coordinator.oldest_live() == transaction;
             self.forget_decided(transaction);
@@ -249,7 +260,12 @@ impl TwoPhase {
         outcome: Outcome,
         reason: AbortReason,
     ) {
-        self.coordinator.live.remove(&transaction);
+        if let Some(forgotten) = self.coordinator.live.remove(&transaction) {
+            assert!(
+                !forgotten.may_owe_outcome() || planted!(self.config, ForgetsEarly),
+                "{transaction:?} is forgotten while a participant may need its outcome"
+            );
+        }
         let remembered_max = self.config.options().remembered_max;
         self.coordinator
             .retain_outcome(transaction, outcome, reason, remembered_max);
