@@ -181,7 +181,12 @@ impl ThreePhase {
             timeout_count: 0,
             record: OldestRecord::NONE,
         };
-        self.coordinator.live.insert(transaction, live_transaction);
+        // Recovery rejects a log that holds a commit of this incarnation.
+        let replaced_transaction = self.coordinator.live.insert(transaction, live_transaction);
+        assert!(
+            replaced_transaction.is_none(),
+            "a transaction ID is used only once: {transaction:?}"
+        );
         // The transaction ID is unique without a record: it contains the boot number, which was
         // durable before startup.
         effects.emit_early(
@@ -300,6 +305,16 @@ impl ThreePhase {
         let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
+        // The termination protocol takes a pre-committed site as proof that all have voted yes
+        // [Skeen81]. The coordinator logs nothing here: after a crash, the participants decide.
+        let has_all_votes = matches!(
+            &live_transaction.phase,
+            Phase::CollectingVotes { yes } if yes.len() == live_transaction.participants.len()
+        );
+        assert!(
+            has_all_votes || planted!(self.config, SilenceIsConsent),
+            "a pre-commit needs every vote: {transaction:?}"
+        );
         live_transaction.phase = Phase::PreCommitting {
             acked_by: NodeSet::default(),
             is_deposed: false,
@@ -367,6 +382,10 @@ impl ThreePhase {
         let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
+        assert!(
+            !matches!(live_transaction.phase, Phase::Decided { .. }),
+            "a decision never changes: {transaction:?}"
+        );
         // If no participant has been asked to vote, none needs the outcome.
         let has_sent_can_commit = !matches!(live_transaction.phase, Phase::AwaitingBoots { .. });
         let recipients = live_transaction
@@ -428,9 +447,17 @@ impl ThreePhase {
         };
         effects.cancel_timer(Timer::Coordinator(transaction));
         if let Phase::Decided {
-            outcome, reason, ..
+            outcome,
+            reason,
+            unacknowledged,
+            ..
         } = live_transaction.phase
         {
+            // `oldest_live` may now pass this transaction, and the participants then discard it.
+            assert!(
+                unacknowledged.is_empty(),
+                "{transaction:?} is forgotten while a participant may need its outcome"
+            );
             if outcome == Outcome::Commit {
                 effects.persist_lazily(Record::End { transaction });
             }

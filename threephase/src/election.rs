@@ -92,6 +92,7 @@ impl ThreePhase {
             attempt: None,
         });
         let participants = participation.participants.clone();
+        // `Elect` waits for this record, so that a restarted node never reuses the round.
         effects.persist(Record::Elected { transaction, epoch });
         self.counters.elections += 1;
         let mut recipients: BTreeSet<_> = participants.iter().map(|(node, _)| *node).collect();
@@ -152,6 +153,7 @@ impl ThreePhase {
         else {
             return;
         };
+        // The outcome of this round is already chosen, and a late report must not change it.
         if election.attempt.is_some() {
             return;
         }
@@ -282,6 +284,17 @@ impl ThreePhase {
             return;
         };
         let epoch = election.epoch;
+        // Later candidates choose by the round of an attempt, so a round must identify one outcome
+        // [KeidarDolev98].
+        assert!(
+            election.attempt.is_none(),
+            "one attempt per round: {transaction:?} in round {epoch}"
+        );
+        // The candidate counts its own acknowledgement, so it obeys the same rule as every site.
+        assert_eq!(
+            epoch, participation.joined_epoch,
+            "a candidate attempts only in the newest round that it has joined: {transaction:?}"
+        );
         election
             .reports
             .retain(|_, report| report.stage != Stage::Gone);
@@ -347,6 +360,16 @@ impl ThreePhase {
         let Some(participation) = self.participant.transactions.get(&transaction) else {
             return;
         };
+        // If this node fails now, the next candidate infers the outcome from the attempt.
+        // Only a classic abort needs none, because it is inferred from the lack of a pre-commit.
+        let is_attempted = matches!(
+            (participation.state, outcome),
+            (State::PreCommitted, Outcome::Commit) | (State::PreAborted, Outcome::Abort)
+        );
+        assert!(
+            is_attempted || (self.config.is_classic() && outcome == Outcome::Abort),
+            "a candidate decides only the outcome that it has attempted: {transaction:?}"
+        );
         let mut recipients: BTreeSet<_> = participation
             .other_participants(own_id)
             .into_iter()

@@ -103,7 +103,12 @@ impl ThreePhase {
     }
 
     fn forget(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
-        self.participant.transactions.remove(&transaction);
+        // A site without state may respond to `Elect` with abort, and confirms every `Settle`.
+        let forgotten = self.participant.transactions.remove(&transaction);
+        assert!(
+            forgotten.is_none_or(|participation| participation.is_outcome_applied()),
+            "{transaction:?} is forgotten before its outcome is applied"
+        );
         effects.cancel_timer(Timer::Participant(transaction));
     }
 }

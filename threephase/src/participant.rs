@@ -169,6 +169,9 @@ impl ThreePhase {
             self.counters.refused.foreign_transactions += 1;
             return;
         }
+        // The candidate of the joined round chooses its outcome from this site's report. Accepting
+        // an older attempt now could complete a quorum that the report does not show
+        // [KeidarDolev98].
         if epoch < participation.joined_epoch {
             let elected_epoch = participation.joined_epoch;
             let message = Message::Refuse {
@@ -181,6 +184,8 @@ impl ThreePhase {
             Outcome::Commit => State::PreCommitted,
             Outcome::Abort => State::PreAborted,
         };
+        // A newer attempt may replace a pre-commit with a pre-abort, or the reverse: neither is a
+        // decision. A retransmission is only acknowledged again.
         if participation.attempt_epoch != epoch {
             effects.persist(Record::Attempted {
                 transaction,
@@ -316,6 +321,14 @@ impl ThreePhase {
         let Some(participation) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
+        assert!(
+            participation.outcome().is_none(),
+            "a decision never changes: {transaction:?}"
+        );
+        assert!(
+            outcome == Outcome::Abort || participation.is_in_doubt(),
+            "a commit needs this participant's yes vote: {transaction:?}"
+        );
         let (has_voted_yes, redo) = (
             participation.is_in_doubt(),
             core::mem::take(&mut participation.redo),
