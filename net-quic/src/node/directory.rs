@@ -224,6 +224,8 @@ impl DataDirectory {
         self.create_if_missing()?;
         let mut bootstrap_record = Founding::default();
         bootstrap_record.removed = last_lsn;
+        // The tombstone comes first. After a crash between the steps, a replica could otherwise
+        // start from a log whose snapshot is gone. `finish_removals` deletes the remaining files.
         let write_result = bootstrap_record.write(&*self.files, &self.dir);
         write_result.map_err(map_io_error("update of the founding file", &self.dir))?;
         self.remove_file(&self.dir.join(joins::FILE))?;

@@ -293,13 +293,23 @@ impl CopyGuard {
 
     /// Updates the group's entry.
     pub(super) fn update_entry<T>(&self, update: impl FnOnce(&mut GroupEntry) -> T) -> T {
-        self.groups.update_entry(self.group, update)
+        self.groups.update_entry(self.group, |entry| {
+            // The copy and a replica would both append after `last_lsn`.
+            assert!(
+                matches!(entry.state, GroupState::Stopped | GroupState::Failed(_)),
+                "group {} stays stopped while its records are copied",
+                self.group
+            );
+            update(entry)
+        })
     }
 }
 
 impl Drop for CopyGuard {
     fn drop(&mut self) {
-        self.update_entry(|entry| (entry.is_being_copied, entry.is_being_written) = (false, false));
+        self.groups.update_entry(self.group, |entry| {
+            (entry.is_being_copied, entry.is_being_written) = (false, false);
+        });
     }
 }
 
@@ -329,7 +339,14 @@ impl TransitionGuard {
 
     /// Updates the group's entry.
     pub(super) fn update_entry<T>(&self, update: impl FnOnce(&mut GroupEntry) -> T) -> T {
-        self.groups.update_entry(self.group, update)
+        self.groups.update_entry(self.group, |entry| {
+            assert!(
+                entry.state == GroupState::Changing && !entry.is_being_copied,
+                "a start or a removal has exclusive use of group {}",
+                self.group
+            );
+            update(entry)
+        })
     }
 
     /// Marks the replica as running, and releases the guard.
@@ -341,7 +358,8 @@ impl TransitionGuard {
 impl Drop for TransitionGuard {
     fn drop(&mut self) {
         let next_state = mem::replace(&mut self.next_state, GroupState::Stopped);
-        self.update_entry(|entry| entry.state = next_state);
+        self.groups
+            .update_entry(self.group, |entry| entry.state = next_state);
     }
 }
 

@@ -271,6 +271,7 @@ impl Reclaimer {
             lsn = lsn.next();
             record.lsn = lsn;
         }
+        assert_eq!(lsn, new_last_lsn, "each copied record takes one LSN");
         copy_guard.update_entry(|entry| {
             entry.last_lsn = new_last_lsn;
             entry.records = is_in_memory.then_some(records);

@@ -74,6 +74,11 @@ fn delete_replica(
     disk: OpenDisk,
     directory: Option<DataDirectory>,
 ) -> Result<(), StartError> {
+    assert_ne!(
+        guard.group(),
+        GROUP_ZERO,
+        "group 0 is never removed: its directory is the node's data directory"
+    );
     let (last_lsn, transfers) =
         guard.update_entry(|entry| (entry.last_lsn, entry.transfers.clone()));
     if let Some(directory) = &directory {

@@ -402,6 +402,11 @@ impl Host {
             .gateway
             .serve(endpoint, wiring.tenancy, status_source);
         let is_closing = registration.transition_guard.update_entry(|entry| {
+            // Two replicas would vote independently under one node ID.
+            assert!(
+                entry.control.is_none(),
+                "a host runs one replica of group {group}"
+            );
             (entry.control, entry.transfers) =
                 (Some(started_replica.control), started_replica.transfers);
             entry.protocol = Some(registration.protocol.into());
