@@ -55,6 +55,7 @@ mod random;
 pub mod recovery;
 #[cfg(feature = "simulation")]
 pub mod simulation;
+#[path = "compat/site.rs"]
 pub mod site;
 pub mod status;
 #[cfg(feature = "processes")]
