@@ -134,7 +134,8 @@ fn format_atomically(
     create_result
 }
 
-/// The second line of a `.joined` file while the group still has the node's old address.
+/// The second line of a `.joined` file while the group still has the node's old address. It is
+/// part of a released format, so its wording must not change.
 const ADDRESS_UNRECORDED: &str = "the group does not know this address yet";
 
 /// Durably writes the `.joined` file: the member's listen address, and whether the group knows it.
