@@ -1,7 +1,7 @@
 //! Real nodes whose state machine keeps its state on disk, so that checkpoints truncate the log.
 #![allow(clippy::unwrap_used)]
-// The released recovery functions forward to `create_cluster`, so these tests cover both.
-#![allow(deprecated)]
+
+mod compat;
 
 use crate::cluster::{WAIT_LIMIT, retry_change, until};
 use bytes::Bytes;
@@ -24,6 +24,8 @@ use net_quic::{
 use raft::Raft;
 use std::{
     fs, iter,
+    path::Path,
+    slice,
     sync::{Arc, Mutex, MutexGuard},
 };
 
@@ -134,6 +136,20 @@ async fn start_and_increment<A: LogProtocol>(cluster: &ClusterDir) -> u64 {
     count
 }
 
+/// Creates a cluster of one node in `dir`.
+fn create_cluster<A: LogProtocol>(
+    source: Source<'_>,
+    dir: &Path,
+    options: RecoveryOptions<'_>,
+) -> Result<ClusterDir, RecoveryError> {
+    recovery::create_cluster::<A>(source, dir, &free_addresses(1), options)
+}
+
+/// Options that give every survivor this state.
+fn with_state<A: LogProtocol>(state: &Counter) -> RecoveryOptions<'_> {
+    RecoveryOptions::default().with_state::<A, _>(|_| Ok(Some(state.clone())))
+}
+
 async fn check_backup_and_blank_node<A: LogProtocol<Options: Send>>() {
     let (mut cluster, state) = start_with_truncated_log::<A>().await;
     cluster.stop(NodeId(1)).await;
@@ -146,8 +162,8 @@ async fn check_backup_and_blank_node<A: LogProtocol<Options: Send>>() {
     let (operator, options) = (dir.operator().unwrap(), BackupOptions::default());
     let backup = operator.backup(&backup_file, &options).await.unwrap();
     let restored_dir = backup_file.with_extension("restored");
-    let restored_cluster =
-        recovery::restore::<A>(&backup, &restored_dir, &free_addresses(1)).unwrap();
+    let (source, options) = (Source::Backup(&backup), RecoveryOptions::default());
+    let restored_cluster = create_cluster::<A>(source, &restored_dir, options).unwrap();
     assert_eq!(start_and_increment::<A>(&restored_cluster).await, 12);
 
     assert_eq!(write_commands(&dir, 9).await, 20);
@@ -186,15 +202,19 @@ async fn check_recovery_with_state<A: LogProtocol<Options: Send>>() {
     assert!(survivor.needs_state());
 
     let new_dir = data_dir.with_extension("recovered");
-    let error = recovery::recover::<A>(&survivor, &new_dir, &free_addresses(1)).unwrap_err();
-    assert!(matches!(error, RecoveryError::NeedsState(_)), "{error}");
-    let recover = |state| {
-        recovery::recover_with_state::<A, _>(&survivor, state, &new_dir, &free_addresses(1))
+    let recover = |options: RecoveryOptions<'_>| {
+        create_cluster::<A>(
+            Source::Survivors(slice::from_ref(&survivor)),
+            &new_dir,
+            options,
+        )
     };
+    let error = recover(RecoveryOptions::default()).unwrap_err();
+    assert!(matches!(error, RecoveryError::NeedsState(_)), "{error}");
     let foreign_state = state.deep_copy();
     foreign_state.stored().owner = Some("another node".into());
     for wrong_state in [Counter::default(), foreign_state] {
-        let error = recover(wrong_state).unwrap_err();
+        let error = recover(with_state::<A>(&wrong_state)).unwrap_err();
         assert!(matches!(error, RecoveryError::WrongState { .. }), "{error}");
     }
 
@@ -206,7 +226,7 @@ async fn check_recovery_with_state<A: LogProtocol<Options: Send>>() {
         (state_ahead_of_log, 12),
     ] {
         let count_before = state.stored().count;
-        let recovered_cluster = recover(state.clone()).unwrap();
+        let recovered_cluster = recover(with_state::<A>(&state)).unwrap();
         assert_eq!(state.stored().count, count_before, "the state is only read");
         assert_eq!(
             start_and_increment::<A>(&recovered_cluster).await,
@@ -241,13 +261,9 @@ async fn check_newest_state_is_recovered<A: LogProtocol<Options: Send>>() {
         survivors.push(Survivor::read::<A>(&old_cluster.data(NodeId(1))).unwrap());
     }
     assert!(!survivors.iter().any(Survivor::needs_state));
-    let new_dir = dir.path().join("one");
-    let recovery_result = recovery::recover_with_state::<A, _>(
-        &survivors[0],
-        state.deep_copy(),
-        &new_dir,
-        &addresses,
-    );
+    let (source, new_dir) = (Source::Survivors(&survivors[..1]), dir.path().join("one"));
+    let recovery_result =
+        create_cluster::<A>(source, &new_dir, with_state::<A>(&state.deep_copy()));
     assert_eq!(start_and_increment::<A>(&recovery_result.unwrap()).await, 5);
 
     // The shorter log comes with a state that is ahead of both.
@@ -260,8 +276,7 @@ async fn check_newest_state_is_recovered<A: LogProtocol<Options: Send>>() {
         ))
     });
     let (source, new_dir) = (Source::Survivors(&survivors), dir.path().join("two"));
-    let recovery_result =
-        recovery::create_cluster::<A>(source, &new_dir, &free_addresses(1), options);
+    let recovery_result = create_cluster::<A>(source, &new_dir, options);
     assert_eq!(start_and_increment::<A>(&recovery_result.unwrap()).await, 6);
 }
 
@@ -296,10 +311,10 @@ async fn sessions_are_not_rebuilt_from_the_uncommitted_entries_of_a_damaged_log(
     let survivor = Survivor::read_damaged::<Raft>(&data_dir).unwrap();
     assert!(survivor.is_damaged() && state.applied() <= survivor.last());
 
-    let (new_dir, addresses) = (data_dir.with_extension("recovered"), free_addresses(1));
+    let new_dir = data_dir.with_extension("recovered");
     let is_known_committed = state.applied() <= survivor.committed();
-    let new_cluster =
-        recovery::recover_with_state::<Raft, _>(&survivor, state, &new_dir, &addresses).unwrap();
+    let source = Source::Survivors(slice::from_ref(&survivor));
+    let new_cluster = create_cluster::<Raft>(source, &new_dir, with_state::<Raft>(&state)).unwrap();
     let node = new_cluster
         .start::<Raft, _>(NodeId(1), Counter::default())
         .await
@@ -328,6 +343,13 @@ async fn start_host(
     (host, replicas)
 }
 
+/// Returns the result of a command in `group`.
+async fn increment_group(cluster: &ClusterDir, group: u32) -> Bytes {
+    let client = cluster.client().unwrap().group(GroupId(group));
+    let mut session = client.session(WAIT_LIMIT).await.unwrap();
+    session.call(&COMMAND[..]).await.unwrap()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn every_group_of_a_host_is_recovered_with_its_own_state() {
     let (dir, addresses) = (tempfile::tempdir().unwrap(), free_addresses(1));
@@ -336,19 +358,9 @@ async fn every_group_of_a_host_is_recovered_with_its_own_state() {
         old_cluster.with_snapshot_every(COMMAND.len()),
         Default::default(),
     );
-    let increment = async |cluster: &ClusterDir, group| {
-        let client = cluster.client().unwrap().group(GroupId(group));
-        client
-            .session(WAIT_LIMIT)
-            .await
-            .unwrap()
-            .call(&COMMAND[..])
-            .await
-            .unwrap()
-    };
     let (host, replicas) = start_host(&old_cluster, &states).await;
     for group in [1, 1, 1, 2, 2, 2, 2] {
-        increment(&old_cluster, group).await;
+        increment_group(&old_cluster, group).await;
     }
     until("the logs are truncated", || {
         let mut logs = replicas
@@ -361,12 +373,16 @@ async fn every_group_of_a_host_is_recovered_with_its_own_state() {
 
     let survivors = [HostSurvivor::read::<Raft>(&old_cluster.data(NodeId(1))).unwrap()];
     let new_dir = dir.path().join("new");
-    let error = recovery::recover_groups::<Raft>(&survivors, &new_dir, &addresses).unwrap_err();
+    let options = RecoveryOptions::default();
+    let error = create_cluster::<Raft>(Source::Hosts(&survivors), &new_dir, options).unwrap_err();
     assert!(matches!(error, RecoveryError::NeedsState(_)), "{error}");
     let recover = |state_index_of: fn(u32) -> u32| {
-        let open_state =
-            |survivor: &Survivor| Ok(states[state_index_of(survivor.group().0) as usize].clone());
-        recovery::recover_groups_with_state::<Raft, _>(&survivors, open_state, &new_dir, &addresses)
+        let options = RecoveryOptions::default().with_state::<Raft, _>(|survivor| {
+            Ok(Some(
+                states[state_index_of(survivor.group().0) as usize].clone(),
+            ))
+        });
+        create_cluster::<Raft>(Source::Hosts(&survivors), &new_dir, options)
     };
     let error = recover(|group| 2 - group).unwrap_err();
     assert!(matches!(error, RecoveryError::WrongState { .. }), "{error}");
@@ -384,8 +400,8 @@ async fn every_group_of_a_host_is_recovered_with_its_own_state() {
     let (host, _replicas) = start_host(&new_cluster, &Default::default()).await;
     assert_eq!(
         (
-            increment(&new_cluster, 1).await,
-            increment(&new_cluster, 2).await
+            increment_group(&new_cluster, 1).await,
+            increment_group(&new_cluster, 2).await
         ),
         ("4".into(), "5".into())
     );
@@ -434,10 +450,13 @@ async fn a_replica_that_was_removed_and_added_again_is_recovered_with_its_new_st
     }
 
     let survivors = [HostSurvivor::read::<Raft>(&cluster.data(nodes[1])).unwrap()];
-    let (new_dir, addresses) = (dir.path().join("new"), free_addresses(1));
+    let new_dir = dir.path().join("new");
     let recover = |state: &Counter| {
-        let open_state = |_: &Survivor| Ok(state.clone());
-        recovery::recover_groups_with_state::<Raft, _>(&survivors, open_state, &new_dir, &addresses)
+        create_cluster::<Raft>(
+            Source::Hosts(&survivors),
+            &new_dir,
+            with_state::<Raft>(state),
+        )
     };
     let error = recover(&old_states[1]).unwrap_err();
     assert!(matches!(error, RecoveryError::WrongState { .. }), "{error}");
