@@ -19,7 +19,7 @@ use crate::{
     exit_status::{DONE, refusal, refused},
     quoted::quoted,
 };
-use net_quic::ClusterCa;
+use net_quic::{ClusterCa, NetError};
 use std::path::Path;
 
 /// Creates the new CA.
@@ -32,10 +32,12 @@ pub(super) fn replace(directory: &Path) -> anyhow::Result<u8> {
     let count_authorities =
         || certificates_in(&ca_path).map_or(0, |certificates| certificates.len());
     let ca_count_before = count_authorities();
-    let key_path = directory.join("ca.key").display().to_string();
+    let key_file = directory.join("ca.key");
+    let key_path = key_file.display();
     let authority = ClusterCa::replace(directory).map_err(|error| {
+        let is_key_unusable = is_about_key(&error, &key_file);
         let error = refused(error);
-        match ca_count_before > 1 && error.to_string().contains(&key_path) {
+        match ca_count_before > 1 && is_key_unusable {
             true => refusal(format!(
                 "{error}. If the key of the new CA is lost or has leaked, delete {key_path} and repeat \
                  this command"
@@ -71,6 +73,18 @@ pub(super) fn replace(directory: &Path) -> anyhow::Result<u8> {
         command_line(directory, "--renew")
     );
     Ok(DONE)
+}
+
+/// Whether `error` reports a problem with the private key in `key_file`.
+fn is_about_key(error: &NetError, key_file: &Path) -> bool {
+    match error {
+        NetError::File { file, .. }
+        | NetError::Pem { file, .. }
+        | NetError::PemBlock { file, .. }
+        | NetError::KeyExposed { file, .. }
+        | NetError::OtherKey { key: file, .. } => file == key_file,
+        _ => false,
+    }
 }
 
 /// Whether this CA has issued any certificate in the directory.
