@@ -29,6 +29,7 @@
 // The hidden modules are public for `xtask` alone, and may change in any release.
 #[doc(hidden)]
 pub mod certs;
+mod compat;
 #[doc(hidden)]
 pub mod exit_status;
 #[doc(hidden)]

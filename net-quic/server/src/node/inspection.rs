@@ -1,5 +1,6 @@
 //! A node's status report, as operator commands parse it.
 
+use crate::compat;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
@@ -63,7 +64,7 @@ impl Inspection {
         let mut counters = self.counts.clone();
         counters.insert("messages".to_owned(), total_sent(""));
         counters.insert("bytes".to_owned(), total_sent("_bytes"));
-        if let Some(lost_ballots) = self.lost_ballots() {
+        if let Some(lost_ballots) = self.status.as_deref().and_then(compat::lost_ballots) {
             counters.insert(Self::LOST_BALLOTS.to_owned(), lost_ballots);
         }
         counters
@@ -71,12 +72,6 @@ impl Inspection {
 
     /// The name of [`paxos::Status::preempted`] among the [counters](Self::counters).
     pub const LOST_BALLOTS: &str = "lost_ballots";
-
-    /// The ballots that this node's proposer has lost; none for protocols that do not count them.
-    fn lost_ballots(&self) -> Option<u64> {
-        let (_, rest) = self.status.as_ref()?.split_once(" preempted: ")?;
-        rest.split(',').next()?.parse().ok()
-    }
 }
 
 #[cfg(test)]

@@ -6,13 +6,14 @@ use super::{
     newcomer, reach,
 };
 use crate::{
+    compat::is_identity_mismatch,
     exit_status::{DONE, refusal, refused},
     flags::{MembersFlags, MovedNode, Reach},
     node::config::Config,
     progress::{Activity, group_progress_reporter},
 };
 use consensus_core::{GroupId, Index, NodeId, runtime::ManageError};
-use net_quic::{CallError, Client, membership::ChangeOptions};
+use net_quic::{Client, membership::ChangeOptions};
 use serde_json::Value;
 use std::{convert::Infallible, time::Duration};
 
@@ -232,11 +233,6 @@ async fn has_logged_address(client: &Client, groups: &[GroupId], node: NodeId) -
         .iter()
         .filter_map(|group| group.members.get(&node));
     listings.any(|listing| listing.address.is_some())
-}
-
-/// Whether a process responded but failed to authenticate as the node.
-fn is_identity_mismatch(error: &CallError) -> bool {
-    matches!(error, CallError::Unreachable { reason, .. } if reason.contains("certificate"))
 }
 
 /// The groups to change: all of them, unless one is named. A leadership transfer applies to a

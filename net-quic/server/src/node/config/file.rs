@@ -2,6 +2,7 @@
 
 use super::{Config, Joins};
 use crate::{
+    compat::unknown_key,
     exit_status::{refusal, refused},
     node::GROUPS_MAX,
 };
@@ -220,15 +221,14 @@ fn missing_quotes_hint(line: &str) -> Option<String> {
 /// Advice for a top-level setting that was written below a table, such as at the end of the file.
 /// Empty for other errors.
 fn misplaced_key_hint(message: &str) -> String {
-    let key = message.strip_prefix("unknown field `");
-    let Some((key, _)) = key.and_then(|rest| rest.split_once('`')) else {
+    let Some(key) = unknown_key(message) else {
         return String::new();
     };
     // Try the key at the top level. If it belongs there, parsing fails for another reason, such as
     // its value.
     let single_key = toml::Table::from_iter([(key.to_owned(), toml::Value::Array(Vec::new()))]);
     match single_key.try_into::<Config>() {
-        Err(error) if !error.message().starts_with("unknown field") => {
+        Err(error) if unknown_key(error.message()).is_none() => {
             format!(". `{key}` is a top-level setting: write it above `[identity]`")
         }
         _ => String::new(),
