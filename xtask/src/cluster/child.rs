@@ -8,6 +8,7 @@ use anyhow::{Context as _, anyhow, bail};
 use consensus_core::NodeId;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::{
+    fmt,
     fs::{self, File},
     io::Write as _,
     path::{Path, PathBuf},
@@ -33,6 +34,28 @@ const START_TIMEOUTS_MAX: u32 = 90;
 
 /// Reads the messages that a node sends to this process.
 type MessageReader = Box<dyn AsyncBufRead + Send + Sync + Unpin>;
+
+/// The error of a node that has exited before it was ready.
+#[derive(Debug)]
+pub(crate) struct StartupExit {
+    pub(crate) node: u16,
+    pub(crate) status: ExitStatus,
+    /// The last lines of the node's standard error.
+    pub(crate) stderr: Option<String>,
+}
+
+impl fmt::Display for StartupExit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let description = describe_exit(self.status);
+        f.write_str(&describe_failure(
+            self.node,
+            &description,
+            self.stderr.as_deref(),
+        ))
+    }
+}
+
+impl std::error::Error for StartupExit {}
 
 /// A node process. Dropping it kills the process.
 pub(crate) struct Child {
@@ -134,10 +157,15 @@ impl Child {
         let Some(line) = line else {
             // The output closes shortly before the process exits.
             let status = time::timeout(Duration::from_secs(5), self.process.wait()).await;
-            let exit_description = status.ok().and_then(Result::ok);
-            let exit_description =
-                exit_description.map_or_else(|| "closed its output".to_owned(), describe_exit);
-            return Err(self.error_with_log(&exit_description));
+            let Ok(Ok(status)) = status else {
+                return Err(self.error_with_log("closed its output"));
+            };
+            return Err(StartupExit {
+                node: self.node,
+                status,
+                stderr: self.stderr_tail(),
+            }
+            .into());
         };
         let Ready { ready } = serde_json::from_str(&line)
             .with_context(|| format!("node {} said {line:?}", self.node))?;
@@ -292,10 +320,11 @@ impl Child {
 
     /// An error about this node, with the tail of its standard error.
     pub(crate) fn error_with_log(&self, description: &str) -> anyhow::Error {
-        match self.stderr_tail() {
-            None => anyhow!("node {} {description}", self.node),
-            Some(stderr) => anyhow!("node {} {description}; it said: {stderr}", self.node),
-        }
+        anyhow!(describe_failure(
+            self.node,
+            description,
+            self.stderr_tail().as_deref()
+        ))
     }
 
     /// The last lines of the node's standard error.
@@ -320,6 +349,13 @@ async fn separate_log(
             true => messages.write_all(line.as_bytes()).await,
             false => log.write_all(line.as_bytes()),
         };
+    }
+}
+
+fn describe_failure(node: u16, description: &str, stderr: Option<&str>) -> String {
+    match stderr {
+        None => format!("node {node} {description}"),
+        Some(stderr) => format!("node {node} {description}; it said: {stderr}"),
     }
 }
 
@@ -395,6 +431,7 @@ mod tests {
             error.to_string(),
             "node 2 ended with status 2; it said: error: no such key"
         );
+        assert!(error.is::<StartupExit>());
     }
 
     #[tokio::test]

@@ -1,7 +1,10 @@
 //! Disk faults: commands that inject them, and checks of each node's reaction.
 
 use super::{injector::FaultInjector, process::resume, tamper::tamper};
-use crate::{cluster::nodes::Nodes, exit_status::REFUSED};
+use crate::{
+    cluster::{child::StartupExit, nodes::Nodes},
+    exit_status::REFUSED,
+};
 use anyhow::{Context as _, bail};
 use consensus_core::{
     NodeId,
@@ -312,7 +315,7 @@ pub(super) async fn expect_startup_rejection(
     let Err(error) = nodes.restart(node).await else {
         bail!("node {node} has started on a damaged disk");
     };
-    let reason = startup_error(&error.to_string(), &nodes.data_dir(node)).map(str::to_owned);
+    let reason = startup_error(&error, &nodes.data_dir(node)).map(str::to_owned);
     match reason {
         Some(reason) => Ok(format!("node {node} refuses to start: {reason}")),
         None => Err(error.context(format!(
@@ -321,10 +324,11 @@ pub(super) async fn expect_startup_rejection(
     }
 }
 
-/// Extracts a node's error about the log in `data_dir` from the description of its exit. `None` if it
-/// exited for another reason, such as a panic or a port in use.
-fn startup_error<'a>(message: &'a str, data_dir: &Path) -> Option<&'a str> {
-    let (exit_description, stderr) = message.split_once("; it said: ")?;
+/// The message with which a node has rejected the log in `data_dir`. `None` if its start failed for
+/// another reason, such as a panic or a port in use.
+fn startup_error<'a>(error: &'a anyhow::Error, data_dir: &Path) -> Option<&'a str> {
+    let exit = error.downcast_ref::<StartupExit>()?;
+    let stderr = exit.stderr.as_deref()?;
     // Warnings may precede the error.
     let (_, reason) = stderr.rsplit_once("error: ")?;
     let data_dir = data_dir.display().to_string();
@@ -332,13 +336,14 @@ fn startup_error<'a>(message: &'a str, data_dir: &Path) -> Option<&'a str> {
     // it.
     let mut path_suffixes = stderr.split(&data_dir).skip(1);
     let mentions_data_dir = path_suffixes.any(|rest| rest.starts_with(['/', ' ', ':', ',']));
-    let is_refusal = exit_description.ends_with(&format!("ended with status {REFUSED}"));
+    let is_refusal = exit.status.code() == Some(REFUSED.into());
     (is_refusal && mentions_data_dir).then_some(reason)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::{os::unix::process::ExitStatusExt as _, process::ExitStatus};
 
     #[test]
     fn faults_of_disks_become_commands() {
@@ -362,27 +367,28 @@ mod tests {
         let data_dir = Path::new("/runs/raft-1/data-2");
         let damaged = "/runs/raft-1/data-2/0001.wal is damaged at byte 512: it ends early";
         let panicked = "thread 'main' panicked at wal.rs:7 / error: /runs/raft-1/data-2/0001.wal";
-        for (message, reason) in [
+        let port_taken = "error: the port of /runs/raft-1/data-2.toml is taken";
+        let exit = |code: i32, stderr: Option<&str>| {
+            anyhow::Error::new(StartupExit {
+                node: 2,
+                // A wait status holds the exit code in its second byte.
+                status: ExitStatus::from_raw(code << 8),
+                stderr: stderr.map(str::to_owned),
+            })
+        };
+        let timeout =
+            anyhow::anyhow!("node 2 was not ready within 20 s; it said: error: {damaged}");
+        for (error, reason) in [
             (
-                format!("ended with status 2; it said: warning / error: {damaged}"),
+                exit(2, Some(&format!("warning / error: {damaged}"))),
                 Some(damaged),
             ),
-            (
-                format!("ended with status 101; it said: {panicked}"),
-                None,
-            ),
-            (
-                format!("was not ready within 20 s; it said: error: {damaged}"),
-                None,
-            ),
-            (
-                "ended with status 2; it said: error: the port of /runs/raft-1/data-2.toml is taken"
-                    .to_owned(),
-                None,
-            ),
-            ("ended with status 2".to_owned(), None),
+            (exit(101, Some(panicked)), None),
+            (timeout, None),
+            (exit(2, Some(port_taken)), None),
+            (exit(2, None), None),
         ] {
-            assert_eq!(startup_error(&format!("node 2 {message}"), data_dir), reason, "{message}");
+            assert_eq!(startup_error(&error, data_dir), reason, "{error}");
         }
     }
 
