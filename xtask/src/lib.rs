@@ -23,6 +23,7 @@
 mod algorithms;
 mod cluster;
 mod compare;
+mod compat;
 mod flags;
 mod harness;
 mod peers;

@@ -5,6 +5,7 @@
 //! functions here, so that neither generated glue code nor an unsafe block is needed.
 
 pub mod command;
+mod compat;
 mod hunt;
 mod live;
 mod planted;

@@ -1,6 +1,7 @@
 //! A live run: the steps played so far, their output, and undo.
 
 use crate::{
+    compat,
     shown::{ReportedState, Shown},
     view::{Cell, Event, View, millis},
 };
@@ -42,15 +43,11 @@ impl ViewRecorder {
         }
         let reported_state = &mut self.reported[node_index];
         match &event.what {
-            What::Told(text) if text.starts_with("Chosen") => {
-                reported_state
-                    .chosen
-                    .extend(field(&plain(text), "instance: "));
-            }
-            What::Told(text) if text.starts_with("Blocked") => {
+            What::Told(text) => {
+                reported_state.chosen.extend(compat::chosen_instance(text));
                 reported_state
                     .blocked
-                    .extend(field(&plain(text), "transaction: "));
+                    .extend(compat::blocked_transaction(text));
             }
             What::Crashed { .. } => *reported_state = ReportedState::default(),
             _ => {}
@@ -121,12 +118,6 @@ fn time_passed_by(line: &str) -> Option<Duration> {
 fn pass_duration(line: &str) -> Option<Duration> {
     let duration_text = line.trim().strip_prefix("pass ")?;
     consensus_core::fault::duration(duration_text).ok()
-}
-
-/// The text after `name` in an event, up to the next comma.
-fn field(text: &str, name: &str) -> Option<String> {
-    let (_, rest) = text.split_once(name)?;
-    Some(rest.split(", ").next()?.to_owned())
 }
 
 /// A callback that records changes.

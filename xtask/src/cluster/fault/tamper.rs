@@ -1,6 +1,7 @@
 //! Damage to the log of a stopped node: flipped bits, a block in the wrong place, an empty disk.
 
 use super::injector::FaultInjector;
+use crate::compat;
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use consensus_core::{
@@ -15,16 +16,6 @@ use std::{
 
 /// The unit in which a disk writes.
 const BLOCK_BYTES: u64 = 512;
-/// Name prefixes of the records that hold a node's term, promise, vote or decision, in any
-/// protocol.
-const HARD_STATE_PREFIXES: [&str; 6] = [
-    "HardState",
-    "Promised",
-    "Decided",
-    "Prepared",
-    "Voted",
-    "Elected",
-];
 
 /// Damages the log in `dir` of a node that is down. Returns a description of the damage.
 ///
@@ -134,10 +125,7 @@ fn newest_hard_state<'a>(
         let text = injector
             .catalogue
             .format_record(&injector.algorithm, Bytes::from(bytes))?;
-        if HARD_STATE_PREFIXES
-            .iter()
-            .any(|prefix| text.starts_with(prefix))
-        {
+        if compat::is_hard_state(&text) {
             return Ok(Some(location));
         }
     }

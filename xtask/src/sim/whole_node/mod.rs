@@ -32,6 +32,7 @@ mod true_readiness;
 
 pub(super) use program::{Launcher, launcher};
 
+use crate::compat;
 use clients::History;
 use cluster::Cluster;
 use consensus_core::{
@@ -42,7 +43,6 @@ use consensus_core::{
 };
 use net_quic::simulation::{Failure, Simulation, World};
 use operator::Operator;
-use rustix::io::Errno;
 use starter::Application;
 use std::{
     cell::RefCell,
@@ -112,16 +112,7 @@ impl SeedResult {
     /// Why the real machine has ended the run. That says nothing about the simulated nodes.
     pub(super) fn machine_error(&self) -> Option<&str> {
         let violation = self.outcome.violation.as_ref()?;
-        // Simulated errors have no error number.
-        let exhaustion_errors = [
-            Errno::MFILE,
-            Errno::NFILE,
-            Errno::NOMEM,
-            Errno::NOSPC,
-            Errno::DQUOT,
-        ];
-        let is_cause = |errno: &Errno| violation.detail.contains(&errno.to_string());
-        (violation.property == MACHINE_FAILURE || exhaustion_errors.iter().any(is_cause))
+        (violation.property == MACHINE_FAILURE || compat::reports_exhaustion(&violation.detail))
             .then_some(&violation.detail[..])
     }
 }
