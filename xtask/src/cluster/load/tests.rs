@@ -57,7 +57,10 @@ struct InFlightStats {
     shortest_timeout: Option<Duration>,
 }
 
-struct FakeNodes(Vec<Behaviour>, StoreState, Mutex<InFlightStats>);
+/// The node that has received the latest call.
+type LastCalled = Mutex<Option<NodeId>>;
+
+struct FakeNodes(Vec<Behaviour>, StoreState, Mutex<InFlightStats>, LastCalled);
 
 impl FakeNodes {
     /// Executes an operation. Versions count all writes.
@@ -96,6 +99,7 @@ impl Caller for FakeNodes {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Answer, CallError> {
+        *self.3.lock().expect("the lock is not poisoned") = Some(replica.node);
         match self.0[usize::from(replica.node.0) - 1] {
             behaviour @ (Behaviour::Respond | Behaviour::Slow | Behaviour::VerySlow) => {
                 let delay_ms = match behaviour {
@@ -188,7 +192,12 @@ fn new_load(contract: Contract, nodes: Vec<Behaviour>, rate: Option<f64>) -> Arc
         slack: Duration::ZERO,
         nodes: u16::try_from(nodes.len()).expect("a few"),
         groups: Groups::new(1, u16::try_from(nodes.len()).expect("a few")),
-        caller: FakeNodes(nodes, StoreState::default(), Mutex::default()),
+        caller: FakeNodes(
+            nodes,
+            StoreState::default(),
+            Mutex::default(),
+            LastCalled::default(),
+        ),
         records: RecordShards::new(window, true, 2),
         outages: Arc::new(Outages::new(0, 1)),
         refusals: Refusals::default(),
@@ -197,7 +206,8 @@ fn new_load(contract: Contract, nodes: Vec<Behaviour>, rate: Option<f64>) -> Arc
     })
 }
 
-async fn run_load(nodes: Vec<Behaviour>, rate: Option<f64>) -> (ClientRecords, NodeId) {
+/// Returns the records, and the node that has received the last call.
+async fn run_load(nodes: Vec<Behaviour>, rate: Option<f64>) -> (ClientRecords, Option<NodeId>) {
     let mut load = new_load(Contract::Register, nodes, rate);
     if rate.is_some() {
         // A thread paces the load in real time, and the machine may be busy.
@@ -210,9 +220,8 @@ async fn run_load(nodes: Vec<Behaviour>, rate: Option<f64>) -> (ClientRecords, N
         .join_all()
         .await;
     let load = Arc::into_inner(load).expect("every client has ended");
-    #[allow(deprecated)]
-    let preferred_node = load.groups.preferred(0).node;
-    (load.records.close(), preferred_node)
+    let last_called = *load.caller.3.lock().expect("the lock is not poisoned");
+    (load.records.close(), last_called)
 }
 
 #[tokio::test(start_paused = true)]
@@ -445,28 +454,27 @@ async fn transfers_of_unknown_outcome_are_counted_for_their_accounts() {
 #[tokio::test(start_paused = true)]
 async fn clients_follow_the_hint_of_a_node_that_does_not_lead() {
     let not_leader = Behaviour::Reject(Refusal::NotLeader(Some(NodeId(3))));
-    let (records, preferred_node) = run_load(
+    let (records, last_called) = run_load(
         vec![not_leader, Behaviour::Unreachable, Behaviour::Respond],
         None,
     )
     .await;
     let measured = records.recorder().measured();
-    assert_eq!(preferred_node, NodeId(3));
+    assert_eq!(last_called, Some(NodeId(3)));
     assert_eq!((measured.counts.failed, measured.counts.timeouts), (0, 0));
     assert!(measured.counts.done > 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_node_costs_each_client_one_unknown_operation() {
-    let (records, preferred_node) =
-        run_load(vec![Behaviour::Silent, Behaviour::Respond], None).await;
+    let (records, last_called) = run_load(vec![Behaviour::Silent, Behaviour::Respond], None).await;
     let history = records.history().expect("it was asked for");
     let unknown_count = history
         .iter()
         .filter(|entry| entry.returned.is_none())
         .count();
     assert_eq!(unknown_count, 4);
-    assert_eq!(preferred_node, NodeId(2));
+    assert_eq!(last_called, Some(NodeId(2)));
     assert_eq!(records.recorder().measured().lost, 0);
 }
 
