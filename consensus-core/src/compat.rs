@@ -1,4 +1,14 @@
-//! Deprecated names of released methods. Each forwards to its replacement.
+//! Deprecated names of released items. Each forwards to its replacement.
+
+/// The former name of [`hot_vec`](crate::hot_vec).
+#[deprecated(note = "is called `hot_vec`")]
+pub mod lane {
+    pub use crate::hot_vec::push;
+}
+
+/// The former name of [`Churn`](crate::service::Churn).
+#[deprecated(note = "is called `Churn`")]
+pub type Unrest = crate::service::Churn;
 
 impl crate::LogClock {
     /// The former name of [`advance`](Self::advance).

@@ -232,16 +232,13 @@ pub use wire::{Class, DecodeError, Decoder, Field, Wire};
 // Older paths and names, kept for compatibility.
 #[doc(no_inline)]
 pub use apps::{bank, kv};
+#[allow(deprecated)]
+pub use compat::lane;
 // A type alias would warn, but has no constructor: `Aside(value)` would no longer compile.
 #[doc(no_inline)]
 pub use service::replicated_log::session;
 #[doc(no_inline)]
 pub use util::ignored_in_eq::IgnoredInEq as Aside;
-/// [`hot_vec`]
-#[deprecated(note = "is called `hot_vec`")]
-pub mod lane {
-    pub use crate::hot_vec::push;
-}
 
 /// Whether a planted bug is enabled: `planted!(options.fault, PlantedBug::Name)`. Constant false in
 /// a protocol crate that is built without its feature `faults`.

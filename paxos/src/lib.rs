@@ -137,6 +137,8 @@ macro_rules! planted {
 mod acceptor;
 mod algorithm;
 mod backoff;
+#[cfg(feature = "faults")]
+mod compat;
 mod config;
 mod invariant;
 mod learner;
@@ -166,10 +168,9 @@ pub use status::{Refused, Status};
 #[cfg(feature = "faults")]
 pub use sticky::StickyBug;
 
-/// The former name of [`PlantedBug`].
 #[cfg(feature = "faults")]
-#[deprecated(note = "renamed to `PlantedBug`")]
-pub type Fault = PlantedBug;
+#[allow(deprecated)]
+pub use compat::Fault;
 
 // With these, a program needs no other dependency.
 #[doc(no_inline)]

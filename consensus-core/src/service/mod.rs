@@ -29,9 +29,9 @@ pub use snapshot::{Chunks, SnapshotOrder, SnapshotReport};
 // Re-exported at the paths that these items had before they moved to `apps`.
 #[doc(no_inline)]
 pub use crate::apps::{bank::accounts as bank, kv::store as key_value, locks};
-/// The former name of [`Churn`].
-#[deprecated(note = "is called `Churn`")]
-pub type Unrest = Churn;
+
+#[allow(deprecated)]
+pub use crate::compat::Unrest;
 
 use crate::{ClientId, DiskId, Epoch, Index, NodeId, Protocol, Sequence, Time};
 use alloc::{boxed::Box, sync::Arc, vec::Vec};

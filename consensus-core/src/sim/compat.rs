@@ -1,13 +1,54 @@
-//! The released entry points that [`simulate`] and [`simulate_seeds`] replace.
+//! The released entry points that [`simulate`] and [`simulate_seeds`] replace, former names, and
+//! accessors for facts that a released type has no field for.
 #![allow(deprecated)]
 
 use super::{
-    DriverBug, Operated, OperatorTasks, Outcome, RunOptions, RunReport, Settings, Watch, Workload,
+    DriverBug, KINDS, NetworkConfig, Operated, OperatorTasks, Outcome, RunOptions, RunReport,
+    Settings, TraceEvent, Watch, Workload, WorldConfig, manual_cluster, run::FAULTS_LABEL,
     seed_sweep::check_reports, simulate, simulate_seeds,
 };
-use crate::{Algorithm, GroupId};
-use alloc::boxed::Box;
+use crate::{Algorithm, GroupId, fault::FaultKind};
+use alloc::{boxed::Box, format, vec::Vec};
 use core::{fmt, ops::Range};
+
+/// The former name of [`WorldConfig`].
+#[deprecated(note = "it is called `WorldConfig`")]
+pub type Climate = WorldConfig;
+
+/// The former name of [`NetworkConfig`].
+#[deprecated(note = "it is called `NetworkConfig`")]
+pub type Weather = NetworkConfig;
+
+/// The former name of [`TraceEvent`].
+#[deprecated(note = "it is called `TraceEvent`")]
+pub type Happening = TraceEvent;
+
+/// The former name of [`manual_cluster`].
+#[deprecated(note = "it is called `manual_cluster`")]
+pub mod by_hand {
+    pub use crate::sim::manual_cluster::*;
+}
+
+impl<A: Algorithm> manual_cluster::Cluster<A> {
+    /// The former name of [`expire`](Self::expire).
+    #[deprecated(note = "it is called `expire` now")]
+    pub fn alarm(&mut self, node_id: u16, timer: A::Timer) {
+        self.expire(node_id, timer);
+    }
+}
+
+impl Outcome {
+    /// The kinds of fault that the seed drew out of those allowed. None when the run never began.
+    ///
+    /// The released signature of [`minimise`](super::minimise()) provides only an `Outcome`, which
+    /// cannot gain a field, so the kinds are read from the description of the run.
+    pub(super) fn drawn_faults(&self) -> Option<Vec<FaultKind>> {
+        let (_, fault_list) = self.drawn.rsplit_once(FAULTS_LABEL)?;
+        let fault_names: Vec<&str> = fault_list.trim_matches(['[', ']']).split(", ").collect();
+        let is_drawn = |kind: &&FaultKind| fault_names.contains(&&*format!("{kind:?}"));
+        Some(KINDS.iter().filter(is_drawn).copied().collect())
+    }
+}
 
 type Adjust<'a, O> = &'a dyn Fn(&mut O);
 

@@ -39,9 +39,9 @@ mod world;
 pub use chance::{Chance, TraceHash};
 #[allow(deprecated)]
 pub use compat::{
-    OperatorRun, hold_operated, hold_readmitted, hold_with_operator, run_groups,
-    run_groups_with_operator, run_hosted, run_operated, run_readmitted, run_watched,
-    run_with_operator,
+    Climate, Happening, OperatorRun, Weather, by_hand, hold_operated, hold_readmitted,
+    hold_with_operator, run_groups, run_groups_with_operator, run_hosted, run_operated,
+    run_readmitted, run_watched, run_with_operator,
 };
 pub use disk::Keep;
 pub use faults::KINDS;
@@ -58,21 +58,3 @@ pub use trace::{TraceEvent, What, name, node};
 pub use transfers::Transfers;
 pub use workload::{KeyValue, Workload};
 pub use world::{Counts, DriverBug, Step, Watch, World, WorldConfig};
-
-/// The former name of [`WorldConfig`].
-#[deprecated(note = "it is called `WorldConfig`")]
-pub type Climate = WorldConfig;
-
-/// The former name of [`NetworkConfig`].
-#[deprecated(note = "it is called `NetworkConfig`")]
-pub type Weather = NetworkConfig;
-
-/// The former name of [`TraceEvent`].
-#[deprecated(note = "it is called `TraceEvent`")]
-pub type Happening = TraceEvent;
-
-/// The former name of [`manual_cluster`].
-#[deprecated(note = "it is called `manual_cluster`")]
-pub mod by_hand {
-    pub use super::manual_cluster::*;
-}

@@ -299,7 +299,7 @@ pub(super) fn draw_options<A: Algorithm>(seed: u64, members: &Members) -> A::Opt
 }
 
 /// Precedes the kinds of fault in [`Outcome::drawn`].
-const FAULTS_LABEL: &str = " faults ";
+pub(super) const FAULTS_LABEL: &str = " faults ";
 
 impl Outcome {
     /// Sets the counts of a run that has ended.
@@ -315,16 +315,6 @@ impl Outcome {
         self.snapshots = runner.world.counts.snapshots;
         self.operations = runner.finished_count;
         self.unknown = runner.unknown_count;
-    }
-
-    /// The kinds of fault that the seed drew out of those allowed. None when the run never began.
-    pub(super) fn drawn_faults(&self) -> Option<Vec<FaultKind>> {
-        // Parsed from text, because a new field would break code that lists all fields of this
-        // type.
-        let (_, fault_list) = self.drawn.rsplit_once(FAULTS_LABEL)?;
-        let fault_names: Vec<&str> = fault_list.trim_matches(['[', ']']).split(", ").collect();
-        let is_drawn = |kind: &&FaultKind| fault_names.contains(&&*format!("{kind:?}"));
-        Some(KINDS.iter().filter(is_drawn).copied().collect())
     }
 }
 

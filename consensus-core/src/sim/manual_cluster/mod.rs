@@ -240,12 +240,6 @@ impl<A: Algorithm> Cluster<A> {
         self.input(node_id, Input::Timer(timer));
     }
 
-    /// The former name of [`expire`](Self::expire).
-    #[deprecated(note = "it is called `expire` now")]
-    pub fn alarm(&mut self, node_id: u16, timer: A::Timer) {
-        self.expire(node_id, timer);
-    }
-
     /// Hands a message to `to`, unless that node is down. It need not have been sent.
     pub fn receive(&mut self, from: u16, to: u16, message: A::Message) {
         if self.nodes.contains_key(&to) {
