@@ -149,7 +149,8 @@ impl<D: Dialect> Resource for Participation<D> {
     }
 
     fn is_waiting(&self) -> bool {
-        self.outbox.has_pending.load(SeqCst)
+        // A poll may be followed by a checkpoint, which would replace the state that was not restored.
+        self.restore_failure.is_none() && self.outbox.has_pending.load(SeqCst)
     }
 
     fn take(&mut self, requests: &mut Vec<Request>) {

@@ -207,6 +207,11 @@ fn accounts(work: &Work) -> Vec<u64> {
 
 impl Resource for Bank {
     fn prepare(&mut self, transaction: Transaction, work: Bytes, votes: &mut Votes) {
+        // A caller that does not check `restore_failure` must not spend balances that are wrong.
+        if let Some(failure) = &self.restore_failure {
+            let reason = Bytes::from(failure.clone());
+            return votes.push((transaction, Vote::No { reason }));
+        }
         let Ok(work) = Work::decode(work) else {
             let reason = Bytes::from_static(refusal::MALFORMED);
             return votes.push((transaction, Vote::No { reason }));
@@ -394,6 +399,17 @@ mod tests {
         let vote = prepare(&mut bank, transaction_id(2), work(5, 1));
         assert!(matches!(vote, Vote::No { reason } if reason == refusal::OVERFLOW));
         assert_eq!(bank.holdings().0[0].delta, i64::MAX);
+    }
+
+    #[test]
+    fn a_bank_votes_no_after_a_failed_restore() {
+        let mut bank = bank();
+        bank.restore(Bytes::from_static(&[1]));
+        let failure = bank.restore_failure().expect("the balance is missing");
+        let reason = Bytes::copy_from_slice(failure.as_bytes());
+        let vote = prepare(&mut bank, transaction_id(1), work(5, -1));
+        assert_eq!(vote, Vote::No { reason });
+        assert_eq!(bank.locks_held(), 0);
     }
 
     #[test]
