@@ -12,7 +12,9 @@ pub type Unrest = crate::service::Churn;
 
 impl crate::LogClock {
     /// The former name of [`advance`](Self::advance).
-    #[deprecated(note = "use `advance`")]
+    #[deprecated(
+        note = "use `advance`, and implement `tick_in` in the state machine; without that, a tick that a client sends for a future epoch stops the clock"
+    )]
     pub fn hear(&mut self, tick: crate::Tick) {
         self.advance(tick);
     }
