@@ -23,6 +23,7 @@ pub struct Replica {
 pub struct Groups {
     count: usize,
     nodes: AtomicU16,
+    /// Read only by `compat`, whose released methods return references into a `Groups`.
     pub(super) routers: Routers,
     shards: Option<u16>,
     /// The nearest node of each site.

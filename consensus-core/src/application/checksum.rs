@@ -61,7 +61,10 @@ impl fmt::Debug for Checksum {
 
 /// SipHash-2-4 with a zero key. The suggested replacement, `DefaultHasher`, may change between
 /// Rust releases, but replicas of different builds must agree.
-#[expect(deprecated)]
+#[expect(
+    deprecated,
+    reason = "`core` has no other hasher with a fixed algorithm"
+)]
 pub(crate) type StableHasher = core::hash::SipHasher;
 
 /// Accumulates a checksum that is the same on every platform and in every release.
