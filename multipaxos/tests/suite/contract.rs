@@ -24,5 +24,6 @@ consensus_core::contract_tests! { replicated_log for MultiPaxos:
     a_node_that_does_not_know_its_disk_is_found(0..2_000);
     an_idle_group_costs_next_to_nothing(250, |awake| awake.messages > 100_000);
     quiescent_groups_keep_every_guarantee_under_faults(|_| {});
+    no_change_begins_during_a_leadership_transfer();
     a_transfer_that_fails_after_it_was_cancelled_is_not_reported();
 }

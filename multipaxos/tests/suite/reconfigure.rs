@@ -559,24 +559,6 @@ fn a_removal_is_done_once_the_others_have_the_earlier_entries() {
 }
 
 #[test]
-fn no_change_begins_during_a_leadership_transfer() {
-    let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
-    let target = other_node(3, leader);
-    cluster.stop(target);
-    let (token, to) = (Token(8), Some(NodeId(target)));
-    cluster.ask(leader, Request::TransferLeadership { token, to });
-    cluster.ask(
-        leader,
-        change_request(vec![MemberChange::AddLearner(member(4))]),
-    );
-    let reasons = rejections(&cluster, leader);
-    assert!(
-        matches!(reasons[..], [Reason::ChangePending { .. }]),
-        "{reasons:?}"
-    );
-}
-
-#[test]
 fn a_learner_is_promoted_only_if_it_lacks_at_most_alpha_slots() {
     let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
     cluster.ask(

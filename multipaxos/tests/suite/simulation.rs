@@ -3,10 +3,7 @@
 use consensus_core::{
     fault::FaultKind,
     service::Churn,
-    sim::{
-        OperatorTasks, Outcome, Settings, hold, run_with,
-        suite::replicated_log::replacements_keep_every_guarantee,
-    },
+    sim::{Outcome, Settings, hold, run_with},
 };
 use multipaxos::MultiPaxos;
 use std::time::Duration;
@@ -42,32 +39,16 @@ fn tune_for_operator(options: &mut multipaxos::Options, may_quiesce: bool) {
     }
 }
 
-/// Blank nodes are added, others are removed and their disks destroyed, and named nodes are asked to lead.
-#[test]
-fn nodes_may_be_replaced_under_faults() {
-    replacements_keep_every_guarantee::<MultiPaxos>(
-        OperatorTasks::ReplaceNodes,
-        0..300,
-        tune_for_operator,
-    );
-    // These seeds also evict entries from memory.
-    replacements_keep_every_guarantee::<MultiPaxos>(
-        OperatorTasks::ReplaceNodes,
-        10_080..10_100,
-        tune_for_operator,
-    );
+fn tune_for_lost_disks(options: &mut multipaxos::Options, may_quiesce: bool) {
+    tune_for_operator(options, may_quiesce);
+    // The group needs the votes of all others meanwhile.
+    (options.unrest.every, options.learners) = (0, 0);
+    (options.phase1, options.phase2) = (None, None);
 }
 
-/// Under their old IDs, with boot numbers that restart.
-#[test]
-fn nodes_may_lose_their_disks_and_be_readmitted_under_faults() {
-    let adjust = |options: &mut multipaxos::Options, may_quiesce| {
-        tune_for_operator(options, may_quiesce);
-        // The group needs the votes of all others meanwhile.
-        (options.unrest.every, options.learners) = (0, 0);
-        (options.phase1, options.phase2) = (None, None);
-    };
-    replacements_keep_every_guarantee::<MultiPaxos>(OperatorTasks::ReplaceDisks, 0..100, adjust);
+consensus_core::contract_tests! { replicated_log for MultiPaxos:
+    nodes_may_be_replaced_under_faults(0..300, 10_080..10_100, tune_for_operator);
+    nodes_may_lose_their_disks_and_be_readmitted_under_faults(0..100, tune_for_lost_disks);
 }
 
 /// A leader without a quorum notices within three and a half rounds, and others campaign after two.
@@ -106,7 +87,7 @@ fn reads_from_a_lease_are_fresh_while_clocks_are_off() {
 #[cfg(feature = "faults")]
 mod planted {
     use super::*;
-    use consensus_core::sim::{RunOptions, first_violation, simulate};
+    use consensus_core::sim::{OperatorTasks, RunOptions, simulate};
     use multipaxos::{Options, PlantedBug};
 
     /// How many seeds each planted bug may survive. A late acceptance has to arrive when its
@@ -115,16 +96,17 @@ mod planted {
     /// is asked between its successor's first write and the moment at which it notices that it
     /// reaches no quorum: leases are left to their scenarios (`testdata/mp10_*`), because finding
     /// it takes about 700 seeds.
-    const fn seed_budget(fault: PlantedBug) -> Option<u64> {
-        match fault {
-            PlantedBug::PromiseBeforeDisk => Some(20),
-            PlantedBug::TrimmedSaysNothing | PlantedBug::ChosenUnverified => Some(300),
-            PlantedBug::OnePromiseForAll | PlantedBug::HoleFilledWithCommand => Some(1_000),
-            PlantedBug::ChangeInForceAtOnce | PlantedBug::NewGroupNotAsked => Some(1_000),
+    fn seed_budget(fault: PlantedBug) -> (u64, Settings) {
+        let seed_count = match fault {
+            PlantedBug::PromiseBeforeDisk => 20,
+            PlantedBug::TrimmedSaysNothing | PlantedBug::ChosenUnverified => 300,
+            PlantedBug::OnePromiseForAll | PlantedBug::HoleFilledWithCommand => 1_000,
+            PlantedBug::ChangeInForceAtOnce | PlantedBug::NewGroupNotAsked => 1_000,
             PlantedBug::LateAcceptances
             | PlantedBug::LeaseNotKept
-            | PlantedBug::LeaseWithoutBound => None,
-        }
+            | PlantedBug::LeaseWithoutBound => 0,
+        };
+        (seed_count, Settings::default())
     }
 
     #[test]
@@ -138,29 +120,18 @@ mod planted {
         assert!(violations.any(|violation| violation.property == "members catch up"));
     }
 
-    #[test]
-    fn every_planted_bug_is_found_within_its_seeds() {
-        for fault in PlantedBug::ALL {
-            let Some(seed_count) = seed_budget(fault) else {
-                continue;
-            };
-            // These bugs need many elections or membership changes.
-            let needs_churn = matches!(
-                fault,
-                PlantedBug::OnePromiseForAll
-                    | PlantedBug::ChangeInForceAtOnce
-                    | PlantedBug::NewGroupNotAsked
-            );
-            let plant_bug = |options: &mut Options| {
-                options.fault = Some(fault);
-                if needs_churn {
-                    enable_churn(options);
-                }
-            };
-            let violation =
-                first_violation::<MultiPaxos>(0..seed_count, &Settings::default(), &plant_bug);
-            println!("{fault:?}: {violation:?}");
-            assert!(violation.is_some(), "{fault:?} survived {seed_count} seeds");
+    fn plant(fault: PlantedBug, options: &mut Options) {
+        options.fault = Some(fault);
+        // These bugs need many elections or membership changes.
+        if let PlantedBug::OnePromiseForAll
+        | PlantedBug::ChangeInForceAtOnce
+        | PlantedBug::NewGroupNotAsked = fault
+        {
+            enable_churn(options);
         }
+    }
+
+    consensus_core::contract_tests! { common for MultiPaxos:
+        every_planted_bug_is_found_within_its_seeds::<PlantedBug>(&PlantedBug::ALL, seed_budget, plant);
     }
 }

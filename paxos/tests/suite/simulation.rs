@@ -25,7 +25,7 @@ mod planted {
     use super::*;
     use consensus_core::{
         fault::FaultKind,
-        sim::{Outcome, first_violation, minimise},
+        sim::{Outcome, minimise},
     };
     use paxos::PlantedBug;
 
@@ -53,21 +53,16 @@ mod planted {
         (seed_count, Settings::default())
     }
 
-    #[test]
-    fn every_planted_bug_is_found_within_its_seeds() {
-        for fault in PlantedBug::ALL {
-            let (seed_count, settings) = seed_budget(fault);
-            let plant = |options: &mut paxos::Options| {
-                options.fault = Some(fault);
-                if fault == PlantedBug::BallotReused {
-                    // Phase 1 then ends before the local sync, and instances stay open for long.
-                    (options.phase1, options.phase2, options.thrifty) = (Some(1), Some(3), false);
-                }
-            };
-            let violation = first_violation::<Paxos>(0..seed_count, &settings, &plant);
-            println!("{fault:?}: {violation:?}");
-            assert!(violation.is_some(), "{fault:?} survived {seed_count} seeds");
+    fn plant(fault: PlantedBug, options: &mut paxos::Options) {
+        options.fault = Some(fault);
+        if fault == PlantedBug::BallotReused {
+            // Phase 1 then ends before the local sync, and instances stay open for long.
+            (options.phase1, options.phase2, options.thrifty) = (Some(1), Some(3), false);
         }
+    }
+
+    consensus_core::contract_tests! { common for Paxos:
+        every_planted_bug_is_found_within_its_seeds::<PlantedBug>(&PlantedBug::ALL, seed_budget, plant);
     }
 
     #[test]

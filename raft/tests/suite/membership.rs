@@ -24,15 +24,6 @@ fn add_learner(node: u16) -> MemberChange {
 }
 
 #[test]
-fn no_change_begins_during_a_leadership_transfer() {
-    let mut group = Group::with_leader(3);
-    let (token, to) = (Token(9), Some(NodeId(2)));
-    let leader = group.node(1);
-    leader.batch([Input::Request(Request::TransferLeadership { token, to })]);
-    assert!(!try_change_members(leader, &[add_learner(4)]));
-}
-
-#[test]
 fn only_a_change_of_voters_needs_a_quorum_that_keeps_up() {
     let start = |node| {
         let config = Config {

@@ -4,9 +4,10 @@ use consensus_core::{
     Algorithm, NodeId,
     fault::FaultKind,
     sim::{
-        OperatorTasks, Outcome, RunOptions, Settings, World, measure::Laboratory, run, run_with,
-        simulate, suite::common::seeds_keep_every_guarantee,
-        suite::replicated_log::replacements_keep_every_guarantee,
+        OperatorTasks, Outcome, RunOptions, Settings, World,
+        measure::Laboratory,
+        run, run_with, simulate,
+        suite::{common::seeds_keep_every_guarantee, replicated_log},
     },
 };
 use raft::Raft;
@@ -72,31 +73,15 @@ fn shorten_heartbeat_if_quiescing(options: &mut raft::Options, may_quiesce: bool
     }
 }
 
-/// Blank nodes are added, others are removed and their disks destroyed, and named nodes are asked to lead.
-#[test]
-fn nodes_may_be_replaced_under_faults() {
-    replacements_keep_every_guarantee::<Raft>(
-        OperatorTasks::ReplaceNodes,
-        0..300,
-        shorten_heartbeat_if_quiescing,
-    );
-    // These seeds also evict entries from memory.
-    replacements_keep_every_guarantee::<Raft>(
-        OperatorTasks::ReplaceNodes,
-        10_080..10_120,
-        shorten_heartbeat_if_quiescing,
-    );
+fn tune_for_lost_disks(options: &mut raft::Options, may_quiesce: bool) {
+    shorten_heartbeat_if_quiescing(options, may_quiesce);
+    // Churn could remove the vote of a node that the group needs meanwhile.
+    options.unrest.every = 0;
 }
 
-/// Under their old IDs, with boot numbers that restart.
-#[test]
-fn nodes_may_lose_their_disks_and_be_readmitted_under_faults() {
-    let adjust = |options: &mut raft::Options, may_quiesce| {
-        shorten_heartbeat_if_quiescing(options, may_quiesce);
-        // Churn could remove the vote of a node that the group needs meanwhile.
-        options.unrest.every = 0;
-    };
-    replacements_keep_every_guarantee::<Raft>(OperatorTasks::ReplaceDisks, 0..250, adjust);
+consensus_core::contract_tests! { replicated_log for Raft:
+    nodes_may_be_replaced_under_faults(0..300, 10_080..10_120, shorten_heartbeat_if_quiescing);
+    nodes_may_lose_their_disks_and_be_readmitted_under_faults(0..250, tune_for_lost_disks);
 }
 
 /// A seed's options depend on its number, which no command reproduces.
@@ -106,11 +91,7 @@ fn a_failure_while_nodes_are_replaced_names_the_seeds_that_repeat_it() {
     let adjust = |options: &mut raft::Options, _| options.heartbeat = Duration::ZERO;
     for seed in [3, 4] {
         let test = || {
-            replacements_keep_every_guarantee::<Raft>(
-                OperatorTasks::ReplaceNodes,
-                seed..seed + 1,
-                adjust,
-            )
+            replicated_log::nodes_may_be_replaced_under_faults::<Raft>(seed..seed + 1, 0..0, adjust)
         };
         let panic = catch_unwind(test).expect_err("it does not start");
         let panic_message = panic.downcast::<String>().expect("a text");

@@ -116,40 +116,29 @@ fn quorum_mode_does_not_diverge_under_the_same_partitions() {
 #[cfg(feature = "faults")]
 mod planted {
     use super::*;
-    use consensus_core::sim::first_violation;
     use threephase::PlantedBug;
 
-    /// The number of seeds within which each bug must be found, and the mode whose rule it breaks.
-    fn seed_budget_and_mode(fault: PlantedBug) -> (u64, Mode) {
-        match fault {
+    fn seed_budget(fault: PlantedBug) -> (u64, Settings) {
+        let seed_count = match fault {
             PlantedBug::VoteBeforeDisk
             | PlantedBug::UnloggedPreCommit
             | PlantedBug::SilenceIsConsent
-            | PlantedBug::ReportsBeforeElected => (20, Mode::Quorum),
+            | PlantedBug::ReportsBeforeElected => 20,
             // They need failures one after the other, each in the right moment: 1,500 seeds did not
             // hit them. `tests/suite/model.rs` finds the first in every order of steps,
             // `tests/suite/e3pc_rules.rs` shows the consequence of the second, and
             // `tests/suite/scenarios.rs` shows both.
-            PlantedBug::RecoveredDecides => (0, Mode::Classic),
-            PlantedBug::IgnoresAttempts => (0, Mode::Quorum),
-        }
+            PlantedBug::RecoveredDecides | PlantedBug::IgnoresAttempts => 0,
+        };
+        (seed_count, Settings::default())
     }
 
-    #[test]
-    fn every_planted_bug_is_found_within_its_seeds() {
-        for fault in PlantedBug::ALL {
-            let (seed_count, mode) = seed_budget_and_mode(fault);
-            let plant = |options: &mut Options| {
-                force_mode(options, mode);
-                options.fault = Some(fault);
-            };
-            let violation =
-                first_violation::<ThreePhase>(0..seed_count, &Settings::default(), &plant);
-            println!("{fault:?}: {violation:?}");
-            assert!(
-                violation.is_some() || seed_count == 0,
-                "{fault:?} survived {seed_count} seeds"
-            );
-        }
+    fn plant(fault: PlantedBug, options: &mut Options) {
+        force_mode(options, Mode::Quorum);
+        options.fault = Some(fault);
+    }
+
+    consensus_core::contract_tests! { common for ThreePhase:
+        every_planted_bug_is_found_within_its_seeds::<PlantedBug>(&PlantedBug::ALL, seed_budget, plant);
     }
 }

@@ -1,55 +1,45 @@
 //! Simulation of two-phase commit, under every fault that the simulator can inject.
 
-use consensus_core::sim::{Settings, hold};
+use consensus_core::sim::suite::common::seeds_keep_every_guarantee;
 use twophase::TwoPhase;
 
 /// TP-28: safety under faults, then progress of the healed core, then money and outcomes that add up: every
 /// seed.
 #[test]
 fn tp28_three_hundred_seeds_keep_every_guarantee() {
-    let totals = hold::<TwoPhase>(0..300, &Settings::default(), &|_| {});
-    totals.assert_busy(12, 10_000);
+    seeds_keep_every_guarantee::<TwoPhase>(0..300);
 }
 
 #[cfg(feature = "faults")]
 mod planted {
     use super::*;
-    use consensus_core::sim::first_violation;
+    use consensus_core::sim::Settings;
     use twophase::{Options, PlantedBug, Presumption};
 
-    /// The number of seeds within which each planted bug must be found, and the presumption that
-    /// exposes it.
-    fn seed_budget_and_presumption(fault: PlantedBug) -> (u64, Option<Presumption>) {
-        match fault {
+    fn seed_budget(fault: PlantedBug) -> (u64, Settings) {
+        let seed_count = match fault {
             PlantedBug::VoteBeforeDisk
             | PlantedBug::CommitBeforeDisk
             | PlantedBug::WrongEarly
             | PlantedBug::ForgetsEarly
             | PlantedBug::InDoubtTimesOut
-            | PlantedBug::SilenceIsConsent => (20, None),
-            PlantedBug::IdReused => (50, None),
-            PlantedBug::AmnesiacVoter => (200, None),
-            PlantedBug::LatePrepare => (200, Some(Presumption::Commit)),
+            | PlantedBug::SilenceIsConsent => 20,
+            PlantedBug::IdReused => 50,
+            PlantedBug::AmnesiacVoter | PlantedBug::LatePrepare => 200,
             // No client of the simulator asks later: `tests/suite/scenarios.rs` does.
-            PlantedBug::PresumesForClients => (0, None),
+            PlantedBug::PresumesForClients => 0,
+        };
+        (seed_count, Settings::default())
+    }
+
+    fn plant(fault: PlantedBug, options: &mut Options) {
+        options.fault = Some(fault);
+        if fault == PlantedBug::LatePrepare {
+            options.presumption = Presumption::Commit;
         }
     }
 
-    #[test]
-    fn every_planted_bug_is_found_within_its_seeds() {
-        for fault in PlantedBug::ALL {
-            let (seed_budget, presumption) = seed_budget_and_presumption(fault);
-            let plant = |options: &mut Options| {
-                options.fault = Some(fault);
-                options.presumption = presumption.unwrap_or(options.presumption);
-            };
-            let violation =
-                first_violation::<TwoPhase>(0..seed_budget, &Settings::default(), &plant);
-            println!("{fault:?}: {violation:?}");
-            assert!(
-                violation.is_some() || seed_budget == 0,
-                "{fault:?} survived {seed_budget} seeds"
-            );
-        }
+    consensus_core::contract_tests! { common for TwoPhase:
+        every_planted_bug_is_found_within_its_seeds::<PlantedBug>(&PlantedBug::ALL, seed_budget, plant);
     }
 }

@@ -2,9 +2,10 @@
 
 use crate::{
     Algorithm,
-    sim::{Outcome, Settings, hold, repeats, run},
+    sim::{Outcome, Settings, first_violation, hold, repeats, run},
 };
-use core::ops::Range;
+use core::{fmt::Debug, ops::Range};
+use std::println;
 
 /// Checks safety under faults, progress after healing, and the clients' history. The seeds must
 /// complete 10,000 operations, which takes up to 300 of them. Returns the sum of their counts.
@@ -32,5 +33,24 @@ pub fn tracing_does_not_change_a_run<A: Algorithm>(seeds: Range<u64>) {
         );
         assert_eq!(with_trace.trace_hash, without_trace.trace_hash);
         assert!(!with_trace.trace.is_empty() && without_trace.trace.is_empty());
+    }
+}
+
+/// `seed_budget` returns the number of seeds within which a bug must be found, and their settings.
+/// A budget of zero leaves the bug to other tests.
+pub fn every_planted_bug_is_found_within_its_seeds<A: Algorithm, Bug: Copy + Debug>(
+    bugs: &[Bug],
+    seed_budget: fn(Bug) -> (u64, Settings),
+    plant: fn(Bug, &mut A::Options),
+) {
+    for &bug in bugs {
+        let (seed_count, settings) = seed_budget(bug);
+        let violation =
+            first_violation::<A>(0..seed_count, &settings, &|options| plant(bug, options));
+        println!("{bug:?}: {violation:?}");
+        assert!(
+            violation.is_some() || seed_count == 0,
+            "{bug:?} survived {seed_count} seeds"
+        );
     }
 }

@@ -8,7 +8,8 @@ pub mod register;
 pub mod replicated_log;
 pub mod snapshots;
 
-/// Defines one test for each listed function of a module of [`suite`](crate::sim::suite).
+/// Defines one test for each listed function of a module of [`suite`](crate::sim::suite). A
+/// function with a second type parameter is listed as `name::<Type>(…)`.
 ///
 /// ```text
 /// consensus_core::contract_tests! { common for MyProtocol:
@@ -18,10 +19,10 @@ pub mod snapshots;
 /// ```
 #[macro_export]
 macro_rules! contract_tests {
-    ($suite:ident for $algorithm:ty: $($name:ident($($argument:expr),*);)*) => {
+    ($suite:ident for $algorithm:ty: $($name:ident $(::<$type:ty>)? ($($argument:expr),*);)*) => {
         $(#[test]
         fn $name() {
-            $crate::sim::suite::$suite::$name::<$algorithm>($($argument),*);
+            $crate::sim::suite::$suite::$name::<$algorithm $(, $type)?>($($argument),*);
         })*
     };
 }

@@ -1,9 +1,10 @@
 //! Tests for replicated logs. An `adjust` parameter changes the options that a seed has drawn.
 
 use crate::{
-    Algorithm, Input, NodeId, Token,
+    Algorithm, DiskId, Input, NodeId, Token,
     contract::replicated_log::{
-        Event, LogRole, LogView, Manifest, Membership, Reason, Request, SnapshotId,
+        Event, LogRole, LogView, Manifest, Member, MemberChange, Membership, Reason, Request,
+        SnapshotId,
     },
     log::Commands,
     sim::{
@@ -18,6 +19,7 @@ use crate::{
     },
 };
 use alloc::{boxed::Box, collections::BTreeSet, rc::Rc, vec, vec::Vec};
+use bytes::Bytes;
 use core::{cell::Cell, ops::Range, time::Duration};
 
 /// An algorithm of the replicated log contract. Most tests need its [`view`](Algorithm::view).
@@ -105,8 +107,29 @@ fn with_operator<'a, A: LogProtocol>() -> RunOptions<'a, A> {
     RunOptions::default().with_operator(OperatorTasks::All)
 }
 
-/// An operator replaces nodes, or their disks. Even seeds quiesce, and pass `true` to `adjust`.
-pub fn replacements_keep_every_guarantee<A: LogProtocol>(
+/// Blank nodes are added, others are removed and their disks destroyed, and named nodes are asked
+/// to lead. `eviction_seeds`, from 10,000 on, also evict entries from memory. Even seeds quiesce, and
+/// pass `true` to `adjust`.
+pub fn nodes_may_be_replaced_under_faults<A: LogProtocol>(
+    seeds: Range<u64>,
+    eviction_seeds: Range<u64>,
+    adjust: fn(&mut A::Options, bool),
+) {
+    for seeds in [seeds, eviction_seeds] {
+        check_replacements::<A>(OperatorTasks::ReplaceNodes, seeds, adjust);
+    }
+}
+
+/// Nodes return under their old IDs, with boot numbers that restart. `adjust` must disable churn,
+/// and receives `true` for the even seeds, which quiesce.
+pub fn nodes_may_lose_their_disks_and_be_readmitted_under_faults<A: LogProtocol>(
+    seeds: Range<u64>,
+    adjust: fn(&mut A::Options, bool),
+) {
+    check_replacements::<A>(OperatorTasks::ReplaceDisks, seeds, adjust);
+}
+
+fn check_replacements<A: LogProtocol>(
     tasks: OperatorTasks,
     seeds: Range<u64>,
     adjust: fn(&mut A::Options, bool),
@@ -233,6 +256,35 @@ pub fn quiescent_groups_keep_every_guarantee_under_faults<A: LogProtocol>(
             .all(|count| count.get() > 1_000),
         "{wake_and_quiesce_counts:?}"
     );
+}
+
+/// The change could remove the node that is about to lead.
+pub fn no_change_begins_during_a_leadership_transfer<A: LogProtocol>() {
+    let (mut cluster, leader, target) = start_and_elect::<A>(&A::Options::default());
+    let last_before = log_view(&cluster[leader].protocol).last;
+    let (token, to) = (Token(8), Some(NodeId(target)));
+    cluster.ask(leader, Request::TransferLeadership { token, to });
+    let (node, disk, context) = (NodeId(4), DiskId::default(), Bytes::new());
+    let learner = Member {
+        node,
+        disk,
+        context,
+    };
+    let (token, changes) = (Token(7), vec![MemberChange::AddLearner(learner)]);
+    cluster.ask(leader, Request::ChangeMembers { token, changes });
+    let reasons = cluster[leader]
+        .events
+        .iter()
+        .filter_map(|event| match event {
+            Event::Rejected { token: id, reason } if *id == Some(token) => Some(reason),
+            _ => None,
+        });
+    let reasons: Vec<_> = reasons.collect();
+    assert!(
+        matches!(reasons[..], [Reason::ChangePending { .. }]),
+        "{reasons:?}"
+    );
+    assert_eq!(log_view(&cluster[leader].protocol).last, last_before);
 }
 
 /// The token may have been reused by then, and that request would appear to have failed.
