@@ -27,16 +27,7 @@ pub(crate) async fn wait_until<T>(
     description: &str,
     mut poll: impl AsyncFnMut() -> Option<T>,
 ) -> T {
-    let result = tokio::time::timeout(TIMEOUT, async {
-        loop {
-            if let Some(value) = poll().await {
-                return value;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    });
-    let result = result.await;
-    result.unwrap_or_else(|_| panic!("waited in vain until {description}"))
+    net_quic::testing::retry(TIMEOUT, async || poll().await.ok_or(description)).await
 }
 
 /// Reports a skipped test, bypassing the harness's output capture.

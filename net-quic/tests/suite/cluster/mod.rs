@@ -2,15 +2,16 @@
 #![allow(unreachable_pub)]
 
 mod growing_state;
+mod member_change;
 pub mod raw;
 
 pub use growing_state::CommandHistory;
+pub(crate) use member_change::retry_change;
 
 use bytes::Bytes;
 use consensus_core::{
-    Boot, ClientId, ClusterId, DiskId, GroupId, Index, NodeId, Sequence, codec,
+    Boot, ClientId, ClusterId, DiskId, GroupId, NodeId, Sequence, codec,
     runtime::Transport as _,
-    runtime::{ManageError, until_known},
     service::{Answer, Refusal},
 };
 pub use net_quic::testing::until;
@@ -181,19 +182,4 @@ pub fn client(ca: &ClusterCa, role: Role, nodes: &[&Node]) -> Client {
         None::<&LinkControl>,
     )
     .expect("a free port")
-}
-
-/// Makes a membership change, retrying if a busy machine causes an election.
-pub async fn retry_change<F: Future<Output = Result<Index, ManageError>>>(
-    mut change: impl FnMut(Duration) -> F,
-) {
-    let mut attempts = 0;
-    let attempt = |remaining| {
-        attempts += 1;
-        change(remaining)
-    };
-    let result = until_known(WAIT_LIMIT, attempt).await;
-    // An earlier attempt succeeded, but its response was lost.
-    let was_applied = attempts > 1 && result == Err(ManageError::Impossible);
-    assert!(result.is_ok() || was_applied, "{result:?}");
 }

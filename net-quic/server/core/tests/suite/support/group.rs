@@ -1,6 +1,8 @@
 //! A group of a replicated log on real nodes, whose members a test changes.
 
-use super::{ANY_PORT, TIMEOUT, exchange_addresses, until, until_port_free};
+use super::{
+    ANY_PORT, TIMEOUT, exchange_addresses, member_change::retry_change, until, until_port_free,
+};
 use consensus_core::{
     DiskId, Index, NodeId,
     contract::replicated_log::{LogRole, Member},
@@ -106,21 +108,21 @@ impl<A: LogProtocol> Group<A> {
 
     /// Adds a learner.
     pub(crate) async fn add_learner(&self, member: Member) {
-        retry_change(async || self.operator.add_learner(member.clone(), TIMEOUT).await).await;
+        retry_change(|remaining| self.operator.add_learner(member.clone(), remaining)).await;
     }
 
     pub(crate) async fn promote(&self, id: u16) {
-        retry_change(async || self.operator.promote(NodeId(id), TIMEOUT).await).await;
+        retry_change(|remaining| self.operator.promote(NodeId(id), remaining)).await;
     }
 
     pub(crate) async fn remove(&self, id: u16) {
-        retry_change(async || self.operator.remove(NodeId(id), TIMEOUT).await).await;
+        retry_change(|remaining| self.operator.remove(NodeId(id), remaining)).await;
     }
 
     /// Readmits `member`, and returns the index of the entry that added it.
     pub(crate) async fn readmit(&self, member: Member) -> Index {
         let readmission =
-            retry_change(async || self.operator.readmit(member.clone(), TIMEOUT).await);
+            retry_change(|remaining| self.operator.readmit(member.clone(), remaining));
         readmission.await.unwrap()
     }
 
@@ -160,20 +162,6 @@ impl<A: LogProtocol> Group<A> {
         )
         .unwrap()
     }
-}
-
-/// Retries a membership change whose leader was lost, which happens when a busy machine stalls for
-/// an election timeout. Returns its index, unless an attempt whose response was lost made the
-/// change.
-async fn retry_change(change: impl AsyncFn() -> Result<Index, ManageError>) -> Option<Index> {
-    for attempt in 0..4 {
-        match change().await {
-            Err(ManageError::Unknown) => {}
-            Err(ManageError::Impossible) if attempt > 0 => return None,
-            outcome => return Some(outcome.unwrap()),
-        }
-    }
-    panic!("the outcome of a change of members stays unknown");
 }
 
 fn settings<A: LogProtocol>(

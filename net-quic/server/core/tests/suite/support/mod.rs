@@ -4,6 +4,8 @@
 
 pub(crate) mod group;
 pub(crate) mod load;
+#[path = "../../../../../tests/suite/cluster/member_change.rs"]
+mod member_change;
 
 use bytes::Bytes;
 use consensus_core::{

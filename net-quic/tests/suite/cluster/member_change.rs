@@ -1,0 +1,23 @@
+//! Membership changes that outlast an election. The tests of `consensus-node-core` share this file.
+
+use consensus_core::{
+    Index,
+    runtime::{ManageError, until_known},
+};
+use std::time::Duration;
+
+/// Makes a membership change, retrying if a busy machine causes an election. Returns its index,
+/// unless an attempt whose response was lost made the change.
+pub(crate) async fn retry_change<F: Future<Output = Result<Index, ManageError>>>(
+    mut change: impl FnMut(Duration) -> F,
+) -> Option<Index> {
+    let mut attempts = 0;
+    let attempt = |remaining| {
+        attempts += 1;
+        change(remaining)
+    };
+    match until_known(Duration::from_secs(60), attempt).await {
+        Err(ManageError::Impossible) if attempts > 1 => None,
+        result => Some(result.expect("the change is made")),
+    }
+}
