@@ -7,16 +7,19 @@
 
 use bytes::Bytes;
 use consensus_core::{Index, NodeId, StateMachine};
-use net_quic::{Client, ClusterDir};
+use net_quic::{
+    Client, ClusterDir,
+    processes::{Process, free_addresses},
+};
 use raft::Raft;
 use std::{
     collections::BTreeMap,
     env,
     error::Error,
     fs,
-    net::{SocketAddr, UdpSocket},
+    net::SocketAddr,
     path::{Path, PathBuf},
-    process::{Child, Command, ExitCode},
+    process::{Command, ExitCode},
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -98,15 +101,12 @@ fn open_cluster(dir: &Path, addresses: &[SocketAddr]) -> Result<ClusterDir, Box<
 struct Nodes {
     dir: PathBuf,
     addresses: String,
-    children: Vec<Child>,
+    children: Vec<Process>,
 }
 
 impl Drop for Nodes {
     fn drop(&mut self) {
-        for child in &mut self.children {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.children.clear();
         let _ = fs::remove_dir_all(&self.dir);
     }
 }
@@ -115,13 +115,14 @@ impl Nodes {
     fn start(&mut self, node: usize) -> Result<(), Box<dyn Error>> {
         let mut command = Command::new(env::current_exe()?);
         command.arg(&self.dir).arg(&self.addresses);
-        self.children.push(command.arg(node.to_string()).spawn()?);
+        self.children
+            .push(Process::spawn(command.arg(node.to_string())));
         Ok(())
     }
 
     /// The peak memory of each node.
     fn peak_memory(&self) -> String {
-        let peak_mib = |child: &Child| {
+        let peak_mib = |child: &Process| {
             let status = fs::read_to_string(format!("/proc/{}/status", child.id())).ok()?;
             let line = status.lines().find(|line| line.starts_with("VmHWM"))?;
             let kib: u64 = line.split_whitespace().nth(1)?.parse().ok()?;
@@ -133,9 +134,7 @@ impl Nodes {
 }
 
 async fn measure_catch_up(mebibytes: usize) -> Result<(), Box<dyn Error>> {
-    let sockets: Result<Vec<_>, _> = (0..3).map(|_| UdpSocket::bind("127.0.0.1:0")).collect();
-    let addresses: Result<Vec<_>, _> = sockets?.iter().map(UdpSocket::local_addr).collect();
-    let addresses = addresses?;
+    let addresses = free_addresses(3);
     let dir = env::current_dir()?.join(format!("target/catch-up-{}", std::process::id()));
     let cluster = open_cluster(&dir, &addresses)?;
     let address_texts: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();

@@ -1,6 +1,7 @@
 //! Files and process of a database server: in a temporary directory, as the user `nobody` if the
 //! test runs as root.
 
+use net_quic::processes::Process;
 use std::{
     fs,
     os::unix::{
@@ -8,7 +9,7 @@ use std::{
         process::CommandExt as _,
     },
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     sync::{Arc, Mutex, PoisonError, Weak},
 };
 use tempfile::TempDir;
@@ -79,7 +80,7 @@ impl ServerDir {
         let log = log.create(true).append(true).open(self.path().join("log"));
         let log = log.unwrap();
         command.stdout(log.try_clone().unwrap()).stderr(log);
-        ServerProcess(Some(command.spawn().unwrap()))
+        ServerProcess(Some(Process::spawn(&mut command)))
     }
 }
 
@@ -104,14 +105,11 @@ impl Template {
 
 /// A server's process, if it has one.
 #[derive(Default)]
-pub(crate) struct ServerProcess(Option<Child>);
+pub(crate) struct ServerProcess(Option<Process>);
 
 impl ServerProcess {
     pub(crate) fn has_exited(&mut self) -> bool {
-        match &mut self.0 {
-            Some(child) => child.try_wait().unwrap().is_some(),
-            None => true,
-        }
+        self.0.as_mut().is_none_or(|process| !process.is_running())
     }
 
     pub(crate) fn pid(&self) -> u32 {
@@ -120,22 +118,17 @@ impl ServerProcess {
 
     /// Sends SIGKILL to the process.
     pub(crate) fn kill(&mut self) {
-        if let Some(mut child) = self.0.take() {
-            let _ = child.kill();
-            child.wait().unwrap();
-        }
+        self.0 = None;
     }
 
     /// Sends a signal to the process, and waits until it exits.
     pub(crate) fn stop_with_signal(&mut self, signal: &str) {
-        if let Some(child) = &mut self.0 {
-            let pid = child.id().to_string();
+        if let Some(mut process) = self.0.take() {
+            let pid = process.id().to_string();
             let status = Command::new("kill").args([signal, &pid]).status();
-            if !status.is_ok_and(|status| status.success()) {
-                let _ = child.kill();
+            if status.is_ok_and(|status| status.success()) {
+                let _ = process.wait();
             }
-            let _ = child.wait();
-            self.0 = None;
         }
     }
 }

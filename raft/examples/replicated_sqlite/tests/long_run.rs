@@ -12,7 +12,10 @@
 #![allow(clippy::unwrap_used)]
 
 use consensus_core::{NodeId, runtime::Management as _, runtime::until_known};
-use net_quic::{ClusterDir, SessionPool, processes::free_addresses};
+use net_quic::{
+    ClusterDir, SessionPool,
+    processes::{Process, free_addresses},
+};
 use std::{
     collections::BTreeMap,
     env,
@@ -21,7 +24,7 @@ use std::{
     io::{BufRead as _, BufReader},
     net::SocketAddr,
     path::PathBuf,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
@@ -52,11 +55,11 @@ fn random(seed: u64, draw: u64) -> u64 {
     hasher.finish()
 }
 
-/// The node processes and their directory, which are removed on drop.
+/// The node processes, which are killed on drop, and their directory.
 struct Nodes {
     dir: PathBuf,
     addresses: Vec<SocketAddr>,
-    children: Mutex<BTreeMap<NodeId, Child>>,
+    children: Mutex<BTreeMap<NodeId, Process>>,
     /// The peak resident memory of each node over all its starts, in KiB.
     peak_kib_by_node: Mutex<BTreeMap<NodeId, u64>>,
 }
@@ -74,14 +77,9 @@ impl Nodes {
             .append(true)
             .open(self.log(node));
         let started_at = Instant::now();
-        let mut child = Command::new(env!("CARGO_BIN_EXE_replicated_sqlite"))
-            .arg(&self.dir)
-            .arg(addresses.join(","))
-            .args(args)
-            .stdout(Stdio::piped())
-            .stderr(log.unwrap())
-            .spawn()
-            .unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_replicated_sqlite"));
+        command.arg(&self.dir).arg(addresses.join(",")).args(args);
+        let mut child = Process::spawn(command.stdout(Stdio::piped()).stderr(log.unwrap()));
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         self.children.lock().unwrap().insert(node, child);
         let line = timeout(TIMEOUT, spawn_blocking(move || lines.next())).await;
@@ -113,17 +111,12 @@ impl Nodes {
         self.sample_memory();
         let mut child = self.children.lock().unwrap().remove(&node).unwrap();
         assert_eq!(child.try_wait().unwrap(), None, "node {node} exited");
-        child.kill().unwrap();
-        child.wait().unwrap();
+        drop(child);
     }
 }
 
 impl Drop for Nodes {
     fn drop(&mut self) {
-        let children = self.children.get_mut();
-        for child in children.unwrap_or_else(|e| e.into_inner()).values_mut() {
-            let _ = child.kill().and_then(|()| child.wait());
-        }
         for node in (1..=4).map(NodeId).filter(|_| std::thread::panicking()) {
             let log = fs::read_to_string(self.log(node)).unwrap_or_default();
             let lines: Vec<_> = log.lines().collect();
