@@ -367,14 +367,18 @@ where
     }
 
     fn next_wake(&self) -> Option<Time> {
-        self.readiness
-            .next_wake(&self.watch.0.commit_index_requests)
+        let readiness_wake = self
+            .readiness
+            .next_wake(&self.watch.0.commit_index_requests);
+        let service_wake = Service::<P>::next_wake(&self.service);
+        readiness_wake.into_iter().chain(service_wake).min()
     }
 
     fn wake(&mut self, now: Time, out: &mut Outbox<P>) {
         let commit_index_requests = &self.watch.0.commit_index_requests;
         self.readiness
             .wake(now, commit_index_requests, &mut out.requests);
+        self.service.wake(now, out);
     }
 
     fn abandon(&mut self, now: Time, id: CallId, out: &mut Outbox<P>) {

@@ -11,6 +11,7 @@ mod machine_queries;
 mod results;
 mod saving;
 pub mod session;
+mod stalled;
 mod stored;
 
 pub use limits::Limits;
@@ -38,6 +39,7 @@ use checkpoint::Checkpoints;
 use in_flight::InFlightCalls;
 use results::ResultBuffer;
 use session::Sessions;
+use stalled::StallCheck;
 use stored::StoredState;
 
 /// Splits a command in the log into its client, sequence number and body. Returns `None` if the
@@ -55,7 +57,9 @@ pub fn asked(command: &[u8]) -> Option<(ClientId, Sequence, &[u8])> {
 ///
 /// The response to a call is [`Answer::Done`] once its command has been applied,
 /// [`Answer::Refused`] if it definitely will not be (it was never appended, or an entry of another
-/// epoch was committed at its index), and [`Answer::Unknown`] if this node cannot tell.
+/// epoch was committed at its index), and [`Answer::Unknown`] if this node cannot tell. A wrapper
+/// must forward [`next_wake`](Service::next_wake) and [`wake`](Service::wake), which end the calls
+/// of a deposed leader in an idle group.
 #[derive(Debug)]
 pub struct LogService<S> {
     node: NodeId,
@@ -104,6 +108,8 @@ pub struct LogService<S> {
     /// Proposals with a known index, in log order.
     appended_proposals: VecDeque<AppendedProposal>,
     in_flight: InFlightCalls,
+    /// Set while calls from before the last change of leader may still be waiting.
+    stall_check: Option<StallCheck>,
     /// Reads whose read index is not yet known.
     unconfirmed_reads: BTreeMap<Token, Vec<(CallId, Bytes)>>,
     /// Reads that are waiting for their read index to be applied.
@@ -155,6 +161,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             last_proposal_size: (1, 0),
             appended_proposals: VecDeque::new(),
             in_flight: InFlightCalls::default(),
+            stall_check: None,
             unconfirmed_reads: BTreeMap::new(),
             confirmed_reads: BTreeMap::new(),
             pending_call_count: 0,
@@ -302,7 +309,13 @@ where
                 token,
                 first,
                 epoch,
-            } => self.on_appended(token, first, epoch, out),
+            } => {
+                self.on_appended(token, first, epoch, out);
+                // News of another leader does not wait for the disk, and can overtake this event.
+                if epoch < self.newest_epoch {
+                    self.schedule_stall_check(now);
+                }
+            }
             Event::ReadReady { token, index } => {
                 // A read index covers everything that was committed before this node started.
                 if index < self.applied_at_start {
@@ -320,6 +333,7 @@ where
                 );
                 (self.leader, self.newest_epoch) = (leader, epoch);
                 self.in_flight.on_leader_change();
+                self.schedule_stall_check(now);
                 self.manager
                     .on_leader_change(leader, (self.node, self.applied), out);
             }
@@ -368,6 +382,14 @@ where
         }
         let token = self.new_token();
         self.manager.submit(id, token, request, out);
+    }
+
+    fn next_wake(&self) -> Option<Time> {
+        self.stall_check.map(|check| check.due_at)
+    }
+
+    fn wake(&mut self, now: Time, out: &mut Outbox<P>) {
+        self.end_stalled_calls(now, out);
     }
 
     fn abandon(&mut self, _now: Time, id: CallId, _out: &mut Outbox<P>) {

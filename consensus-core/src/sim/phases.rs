@@ -394,9 +394,9 @@ impl<'a> PhaseRunner<'a> {
     }
 
     /// Records whether a call was overtaken when its client gives up. A long wait alone is legal: a
-    /// deposed leader learns a command's outcome only when another command takes its index. Reads
-    /// take no index, so a call is compared only with calls of its own kind. Later events prove
-    /// nothing, because a service may forget an abandoned call.
+    /// deposed leader holds its calls while it knows no successor. Reads take no index, so a call
+    /// is compared only with calls of its own kind. Later events prove nothing, because a service
+    /// may forget an abandoned call.
     fn on_call_abandoned(&mut self, id: CallId) {
         let Some(position) = self.received_calls.iter().rposition(|call| call.id == id) else {
             return;

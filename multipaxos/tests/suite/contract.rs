@@ -25,5 +25,6 @@ consensus_core::contract_tests! { replicated_log for MultiPaxos:
     an_idle_group_costs_next_to_nothing(250, |awake| awake.messages > 100_000);
     quiescent_groups_keep_every_guarantee_under_faults(|_| {});
     no_change_begins_during_a_leadership_transfer();
+    a_deposed_leader_ends_its_calls_in_an_idle_group();
     a_transfer_that_fails_after_it_was_cancelled_is_not_reported();
 }

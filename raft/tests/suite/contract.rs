@@ -32,5 +32,6 @@ consensus_core::contract_tests! { replicated_log for Raft:
     an_idle_group_costs_next_to_nothing(100, |awake| awake.messages > 40_000 && awake.records > 400);
     quiescent_groups_keep_every_guarantee_under_faults(shorten_heartbeat);
     no_change_begins_during_a_leadership_transfer();
+    a_deposed_leader_ends_its_calls_in_an_idle_group();
     a_transfer_that_fails_after_it_was_cancelled_is_not_reported();
 }

@@ -16,8 +16,15 @@ const RESERVED_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug)]
 pub(super) struct AppendedProposal {
     first_index: Index,
-    epoch: Epoch,
+    pub(super) epoch: Epoch,
     calls: Vec<CallId>,
+}
+
+impl AppendedProposal {
+    /// Whether a call still waits when the entries up to `applied_index` are applied.
+    pub(super) const fn is_waiting(&self, applied_index: Index) -> bool {
+        self.first_index.0 + self.calls.len() as u64 > applied_index.0 + 1
+    }
 }
 
 impl<S: StateMachine + 'static> LogService<S> {
@@ -222,12 +229,19 @@ impl<S: StateMachine + 'static> LogService<S> {
         snapshot_index: Index,
         out: &mut Outbox<P>,
     ) {
-        while let Some(oldest_proposal) = self.appended_proposals.front()
-            && oldest_proposal.first_index <= snapshot_index
+        self.fail_oldest_proposals(|proposal| proposal.first_index <= snapshot_index, out);
+    }
+
+    /// Ends the waiting calls of the oldest proposals as unknown, as long as `should_fail` holds.
+    pub(super) fn fail_oldest_proposals<P: Protocol>(
+        &mut self,
+        should_fail: impl Fn(&AppendedProposal) -> bool,
+        out: &mut Outbox<P>,
+    ) {
+        while let Some(mut oldest_proposal) = self
+            .appended_proposals
+            .pop_front_if(|proposal| should_fail(proposal))
         {
-            let Some(mut oldest_proposal) = self.appended_proposals.pop_front() else {
-                break;
-            };
             // A proposal keeps the calls whose entries are applied, which already have a response.
             let applied_count =
                 self.applied

@@ -1,14 +1,15 @@
 //! Tests for replicated logs. An `adjust` parameter changes the options that a seed has drawn.
 
 use crate::{
-    Algorithm, DiskId, Input, NodeId, Token,
+    Algorithm, ClientId, DiskId, Input, Members, NodeId, Sequence, Token,
     contract::replicated_log::{
         Event, LogRole, LogView, Manifest, Member, MemberChange, Membership, Reason, Request,
         SnapshotId,
     },
     log::Commands,
+    service::{Call, CallId},
     sim::{
-        DriverBug, OperatorTasks, Outcome, RunOptions, Settings, World,
+        DriverBug, OperatorTasks, Outcome, RunOptions, Settings, World, WorldConfig,
         bare::Bare,
         hold,
         manual_cluster::Cluster,
@@ -371,4 +372,55 @@ pub fn a_batch_of_any_size_is_one_allocation<A: LogProtocol>(
             "{batch_len}"
         );
     }
+}
+
+/// An isolated leader appends commands that its successor never sees. No later command takes their
+/// indexes, so the log alone never reveals their outcome.
+pub fn a_deposed_leader_ends_its_calls_in_an_idle_group<A: LogProtocol>() {
+    let members = Members::new((1..=3).map(NodeId)).expect("three members");
+    let config = WorldConfig::constant(Duration::from_millis(1), Duration::ZERO);
+    let mut world =
+        World::<A>::new(1, members, A::Options::default(), config).expect("valid options");
+    let run_for_five_seconds = |world: &mut World<A>| {
+        let end = world.now() + Duration::from_secs(5);
+        while world.next().is_some_and(|event_at| event_at <= end) {
+            world.step().expect("no violation");
+        }
+    };
+    for node_index in 0..3 {
+        world.start(node_index).expect("no violation");
+    }
+    run_for_five_seconds(&mut world);
+    let is_leader = |node: &NodeId| {
+        let protocol = world.protocol(*node);
+        protocol.is_some_and(|protocol| log_view(protocol).role == LogRole::Leader)
+    };
+    let (leaders, followers): (Vec<_>, Vec<_>) = (1..=3).map(NodeId).partition(is_leader);
+    let old_leader = leaders[0];
+    for follower in &followers {
+        world.cut(old_leader, *follower);
+        world.cut(*follower, old_leader);
+    }
+    // More calls than the no-op of a new leader could displace.
+    let call_ids = [1, 2, 3].map(CallId);
+    for id in call_ids {
+        let open_session = Call {
+            id,
+            client: ClientId(id.0.into()),
+            sequence: Sequence(0),
+            body: Bytes::new(),
+        };
+        let leader_index = usize::from(old_leader.0) - 1;
+        assert_eq!(world.call(leader_index, open_session), Ok(true));
+    }
+    run_for_five_seconds(&mut world);
+    for follower in &followers {
+        world.mend(old_leader, *follower);
+        world.mend(*follower, old_leader);
+    }
+    run_for_five_seconds(&mut world);
+    let responses = world.take_answers();
+    let mut ended_calls: Vec<_> = responses.iter().map(|(_, id, _)| *id).collect();
+    ended_calls.sort_unstable();
+    assert_eq!(ended_calls, call_ids, "{responses:?}");
 }
