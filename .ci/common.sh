@@ -2,6 +2,19 @@
 
 step() { printf '\n== [%4d s] %s\n' "$SECONDS" "$*"; }
 
+# Runs a command, and fails if it takes more than $1 minutes: a hang would otherwise hold the machine until it is killed from outside.
+within_minutes() (
+    # `timeout` ends the command's whole process group, which Ctrl-C does not reach. Without job control, the command would ignore SIGINT.
+    set -m
+    timeout --kill-after=10s "$1m" "${@:2}" < /dev/null &
+    set +m
+    trap 'kill $!' INT TERM
+    local status=0
+    wait $! || status=$?
+    [ "$status" != 124 ] || echo "error: \`${*:2}\` did not finish within $1 minutes; the output above shows where it waits" >&2
+    exit "$status"
+)
+
 # Whether the caller has excluded the check $1. GATE_EXCLUDE lists names, separated by commas.
 is_excluded() { [[ ",${GATE_EXCLUDE:-}," == *",$1,"* ]]; }
 
