@@ -1,7 +1,13 @@
-//! Warns the drivers that were written before protocols had to know their disk.
+//! Former names, and a warning for drivers that were written before protocols had to know their
+//! disk.
 
 use crate::{Config, MultiPaxos, Record};
 use consensus_core::{Boot, Lsn, Protocol, RecoverError};
+
+/// The former name of [`PlantedBug`](crate::PlantedBug).
+#[cfg(feature = "faults")]
+#[deprecated(note = "renamed to `PlantedBug`")]
+pub type Fault = crate::PlantedBug;
 
 impl MultiPaxos {
     /// The same as [`Protocol::recover`], which it shadows so that the compiler can warn.

@@ -248,10 +248,9 @@ pub use node::{MultiPaxos, Timer};
 pub use record::Record;
 pub use status::{Peer, Role, Status};
 
-/// The former name of [`PlantedBug`].
 #[cfg(feature = "faults")]
-#[deprecated(note = "renamed to `PlantedBug`")]
-pub type Fault = PlantedBug;
+#[allow(deprecated)]
+pub use compat::Fault;
 
 // With these, a program needs no other dependency.
 #[doc(no_inline)]

@@ -176,6 +176,8 @@ macro_rules! planted {
 }
 
 mod algorithm;
+#[cfg(feature = "faults")]
+mod compat;
 mod config;
 mod coordinator;
 mod election;
@@ -202,10 +204,9 @@ pub use node::{ThreePhase, Timer};
 pub use record::Record;
 pub use status::{Refused, Status};
 
-/// The former name of [`PlantedBug`].
 #[cfg(feature = "faults")]
-#[deprecated(note = "renamed to `PlantedBug`")]
-pub type Fault = PlantedBug;
+#[allow(deprecated)]
+pub use compat::Fault;
 
 // With these, a program needs no other dependency.
 #[doc(no_inline)]

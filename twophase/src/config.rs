@@ -342,8 +342,3 @@ impl PlantedBug {
         Self::PresumesForClients,
     ];
 }
-
-/// The former name of [`PlantedBug`].
-#[cfg(feature = "faults")]
-#[deprecated(note = "renamed to `PlantedBug`")]
-pub type Fault = PlantedBug;

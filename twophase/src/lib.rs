@@ -259,6 +259,8 @@ macro_rules! planted {
 }
 
 mod algorithm;
+#[cfg(feature = "faults")]
+mod compat;
 mod config;
 mod coordinator;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
@@ -283,7 +285,7 @@ mod termination;
 
 #[cfg(feature = "faults")]
 #[allow(deprecated)]
-pub use config::Fault;
+pub use compat::Fault;
 #[cfg(feature = "faults")]
 pub use config::PlantedBug;
 pub use config::{Config, ConfigError, Options, Presumption};

@@ -6,6 +6,7 @@
 
 pub(crate) mod compare;
 mod fault;
+mod harness;
 pub(crate) mod render;
 mod report;
 mod run;

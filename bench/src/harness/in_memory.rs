@@ -137,13 +137,6 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
         self.timers_fired
     }
 
-    /// The former name of [`timers_fired`](Self::timers_fired).
-    #[deprecated(note = "it is called `timers_fired` now")]
-    #[must_use]
-    pub const fn alarms(&self) -> u64 {
-        self.timers_fired
-    }
-
     fn run_until(&mut self, is_done: impl Fn(&World<A, L>) -> bool) {
         for _ in 0..TIMERS_MAX {
             while self.run_pending_batches() {}

@@ -1,0 +1,5 @@
+//! Deprecated names of released items.
+
+/// The former name of [`PlantedBug`](crate::PlantedBug).
+#[deprecated(note = "renamed to `PlantedBug`")]
+pub type Fault = crate::PlantedBug;
