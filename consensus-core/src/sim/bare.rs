@@ -44,6 +44,7 @@ impl<P: Protocol> Node<P> {
 }
 
 /// Nodes 1 to N.
+#[doc(alias = "MinimalCluster")]
 pub struct Bare<P: Protocol>(Vec<Node<P>>);
 
 impl<P: Protocol> fmt::Debug for Bare<P> {
@@ -89,6 +90,7 @@ impl<P: Protocol> Bare<P> {
 
     /// The newest record that a node has written.
     #[must_use]
+    #[doc(alias = "durable_lsn")]
     pub fn durable(&mut self, node: NodeId) -> Lsn {
         self.node(node).stepper.durable()
     }
@@ -98,14 +100,15 @@ impl<P: Protocol> Bare<P> {
         self.node(node).inbox.push(input);
     }
 
-    /// Runs until no input is left. `application` gets every event, and may return a request.
-    pub fn settle(&mut self, mut application: impl FnMut(NodeId, P::Event) -> Option<P::Request>) {
+    /// Runs until no input is left. `on_event` gets every event, and may return a request.
+    #[doc(alias = "run_until_idle")]
+    pub fn settle(&mut self, mut on_event: impl FnMut(NodeId, P::Event) -> Option<P::Request>) {
         while self.0.iter().any(|node| !node.inbox.is_empty()) {
             for node_index in 0..self.0.len() {
                 let (node, id) = (&mut self.0[node_index], NodeId(node_index as u16 + 1));
                 node.process_batch();
                 let events = node.out.events.drain(..);
-                let requests = events.filter_map(|event| application(id, event));
+                let requests = events.filter_map(|event| on_event(id, event));
                 node.inbox.extend(requests.map(Input::Request));
                 // Reuse the buffer. Taking it out is safe, because no node sends to itself.
                 let mut messages = mem::take(&mut node.out.messages);

@@ -50,14 +50,14 @@ impl Outcome {
     }
 }
 
-type Adjust<'a, O> = &'a dyn Fn(&mut O);
+type AdjustOptions<'a, O> = &'a dyn Fn(&mut O);
 
 /// A test's customizations of a run with an operator. The default changes nothing.
 #[non_exhaustive]
 #[deprecated(note = "use `RunOptions`")]
 pub struct OperatorRun<'a, A: Algorithm> {
     /// Changes the options that the seed has drawn, for the cluster and for each node.
-    pub adjust: Option<Adjust<'a, A::Options>>,
+    pub adjust: Option<AdjustOptions<'a, A::Options>>,
     /// Is called with each protocol before its start, for example to plant a bug.
     pub prepare: Option<fn(&mut A)>,
     /// Replaces the workload of the algorithm's contract.
@@ -94,7 +94,7 @@ impl<'a, A: Algorithm> OperatorRun<'a, A> {
             None,
             self.workload,
         );
-        (options.prepare, options.driver_bug) = (self.prepare, self.planted);
+        (options.before_start, options.driver_bug) = (self.prepare, self.planted);
         options.with_operator(OperatorTasks::All)
     }
 }
@@ -102,11 +102,11 @@ impl<'a, A: Algorithm> OperatorRun<'a, A> {
 fn build_options<'a, A: Algorithm>(
     settings: &Settings,
     adjust: impl Fn(&mut A::Options) + 'a,
-    quiescence: Option<fn(&mut A)>,
+    enable_quiescence: Option<fn(&mut A)>,
     workload: Option<Box<dyn Workload>>,
 ) -> RunOptions<'a, A> {
     let mut options = RunOptions::new(settings).with_adjustment(adjust);
-    (options.quiescence, options.workload) = (quiescence, workload);
+    (options.enable_quiescence, options.workload) = (enable_quiescence, workload);
     options
 }
 
@@ -161,11 +161,11 @@ pub fn run_hosted<A: Algorithm>(
 pub fn run_groups<A: Algorithm>(
     seed: u64,
     settings: &Settings,
-    groups: u16,
+    group_count: u16,
     adjust: &dyn Fn(&mut A::Options),
     watch: Option<&dyn Fn(GroupId) -> Watch<A>>,
 ) -> Outcome {
-    let mut options = build_options::<A>(settings, adjust, None, None).with_groups(groups);
+    let mut options = build_options::<A>(settings, adjust, None, None).with_groups(group_count);
     if let Some(watch) = watch {
         options.watch = Some(Box::new(watch));
     }
@@ -189,10 +189,10 @@ pub fn run_with_operator<A: Algorithm>(
 pub fn run_groups_with_operator<A: Algorithm>(
     seed: u64,
     settings: &Settings,
-    groups: u16,
+    group_count: u16,
     run: OperatorRun<'_, A>,
 ) -> (Outcome, Operated) {
-    let mut options = run.into_options(settings).with_groups(groups);
+    let mut options = run.into_options(settings).with_groups(group_count);
     options.workload = None;
     split_report(simulate(seed, options))
 }
@@ -281,8 +281,9 @@ pub fn hold_readmitted<A: Algorithm>(
 #[deprecated(note = "use `simulate_seeds`")]
 pub fn hold_with_operator(
     seeds: impl IntoIterator<Item = u64>,
-    run: impl Fn(u64) -> (Outcome, Operated),
+    run_seed: impl Fn(u64) -> (Outcome, Operated),
 ) -> Operated {
-    let report = |(outcome, operated)| (Some(OperatorTasks::All), RunReport { outcome, operated });
-    check_reports(&mut seeds.into_iter().map(run).map(report)).operated
+    let to_report =
+        |(outcome, operated)| (Some(OperatorTasks::All), RunReport { outcome, operated });
+    check_reports(&mut seeds.into_iter().map(run_seed).map(to_report)).operated
 }

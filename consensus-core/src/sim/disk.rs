@@ -16,6 +16,7 @@ use core::ops::{Index, RangeInclusive};
 
 /// Which unsynced records survive a crash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[doc(alias = "CrashSurvival")]
 pub enum Keep {
     /// None of them.
     Synced,
@@ -45,10 +46,10 @@ pub(crate) struct SnapshotFile {
 pub(crate) struct Disk {
     first_lsn: u64,
     last_lsn: u64,
-    /// The last durable record. `first_lsn - 1 <= synced_lsn <= sync_target <= last_lsn`.
+    /// The last durable record. `first_lsn - 1 <= synced_lsn <= sync_target_lsn <= last_lsn`.
     synced_lsn: u64,
     /// The last record that a pending sync covers.
-    sync_target: u64,
+    sync_target_lsn: u64,
     /// The newest record that messages or events wait for.
     forced_lsn: u64,
     /// The last record that the invariants have seen.
@@ -60,7 +61,7 @@ pub(crate) struct Disk {
     /// The next sync fails.
     pub(crate) fails_next_sync: bool,
     /// Extra latency of every sync, in nanoseconds.
-    pub(crate) extra_latency: u64,
+    pub(crate) extra_latency_nanos: u64,
     /// Complete snapshots, oldest first.
     pub(crate) snapshots: VecDeque<SnapshotFile>,
     /// The fault that has made this disk permanently unusable.
@@ -73,13 +74,13 @@ impl Disk {
             first_lsn: 1,
             last_lsn: 0,
             synced_lsn: 0,
-            sync_target: 0,
+            sync_target_lsn: 0,
             forced_lsn: 0,
             reported_lsn: 0,
             syncs_in_flight: 0,
             is_full: false,
             fails_next_sync: false,
-            extra_latency: 0,
+            extra_latency_nanos: 0,
             snapshots: VecDeque::new(),
             damage: None,
         }
@@ -93,11 +94,11 @@ impl Disk {
             first_lsn: last_lsn + 1,
             last_lsn,
             synced_lsn: last_lsn,
-            sync_target: last_lsn,
+            sync_target_lsn: last_lsn,
             forced_lsn: last_lsn,
             reported_lsn: last_lsn,
             is_full: self.is_full,
-            extra_latency: self.extra_latency,
+            extra_latency_nanos: self.extra_latency_nanos,
             ..Self::new()
         };
     }
@@ -141,26 +142,26 @@ impl Disk {
 
     /// Whether output waits for records that no pending sync covers.
     pub(crate) fn needs_sync(&self) -> bool {
-        self.forced_lsn > self.sync_target && !self.is_full
+        self.forced_lsn > self.sync_target_lsn && !self.is_full
     }
 
     /// Whether there are records that no pending sync covers.
     pub(crate) fn is_dirty(&self) -> bool {
-        self.last_lsn > self.sync_target && !self.is_full
+        self.last_lsn > self.sync_target_lsn && !self.is_full
     }
 
     /// Starts a sync of everything written so far.
     pub(crate) fn start_sync(&mut self) -> Lsn {
-        self.sync_target = self.last_lsn;
+        self.sync_target_lsn = self.last_lsn;
         self.syncs_in_flight += 1;
-        Lsn(self.sync_target)
+        Lsn(self.sync_target_lsn)
     }
 
     /// Starts a sync of only the records up to `target_lsn`, as if later ones were written while it ran.
     pub(crate) fn start_sync_up_to(&mut self, target_lsn: Lsn) -> Lsn {
-        self.sync_target = target_lsn.0.clamp(self.sync_target, self.last_lsn);
+        self.sync_target_lsn = target_lsn.0.clamp(self.sync_target_lsn, self.last_lsn);
         self.syncs_in_flight += 1;
-        Lsn(self.sync_target)
+        Lsn(self.sync_target_lsn)
     }
 
     /// Ends a sync. Returns whether it made any record durable.
@@ -173,7 +174,7 @@ impl Disk {
 
     /// A sync that another group asked for has covered the records up to `target_lsn`.
     pub(crate) fn mark_synced(&mut self, target_lsn: Lsn) {
-        self.sync_target = self.sync_target.max(target_lsn.0);
+        self.sync_target_lsn = self.sync_target_lsn.max(target_lsn.0);
         self.synced_lsn = self.synced_lsn.max(target_lsn.0);
     }
 
@@ -186,11 +187,11 @@ impl Disk {
         (self.reported_lsn <= self.last_lsn).then_some(Lsn(self.reported_lsn))
     }
 
-    /// Deletes whole segments, of `segment_records` records each, that precede `before`.
-    pub(crate) fn release(&mut self, before: Lsn, segment_records: u64) {
+    /// Deletes whole segments, of `segment_records` records each, that precede `first_kept_lsn`.
+    pub(crate) fn release(&mut self, first_kept_lsn: Lsn, segment_records: u64) {
         // Never release beyond the synced LSN: the gate holds a release until then.
-        let before = before.0.min(self.synced_lsn + 1);
-        while self.first_lsn + segment_records <= before {
+        let first_kept_lsn = first_kept_lsn.0.min(self.synced_lsn + 1);
+        while self.first_lsn + segment_records <= first_kept_lsn {
             self.first_lsn += segment_records;
         }
     }
@@ -237,7 +238,7 @@ impl Disk {
         self.last_lsn -= lost_records;
         // A restart syncs all recovered records before anything depends on them.
         self.synced_lsn = self.last_lsn;
-        self.sync_target = self.last_lsn;
+        self.sync_target_lsn = self.last_lsn;
         self.forced_lsn = self.last_lsn;
         self.syncs_in_flight = 0;
         self.fails_next_sync = false;
@@ -312,8 +313,8 @@ mod tests {
 
     fn disk(written_count: u64, synced_count: u64) -> Disk {
         let mut disk = Disk::new();
-        for record in 1..=written_count {
-            if record == synced_count + 1 {
+        for lsn in 1..=written_count {
+            if lsn == synced_count + 1 {
                 let target_lsn = disk.start_sync();
                 disk.end_sync(target_lsn);
             }

@@ -27,8 +27,8 @@ const ACCOUNT_COUNT: u64 = 5;
 /// transactions took effect. The account `total` holds the sum of all deposits.
 #[derive(Debug, Default)]
 pub struct ListAppend {
-    last_transaction: u64,
-    entries: SortedMap<u64, Entry>,
+    last_transaction_number: u64,
+    history: SortedMap<u64, Entry>,
     /// Each client's pending transaction number and, for a read, its keys.
     pending_transactions: SortedMap<u32, (u64, Option<Vec<Bytes>>)>,
     /// The lists that each client last read, with their versions.
@@ -77,16 +77,18 @@ impl ListAppend {
         now: Time,
         read_keys: Option<Vec<Bytes>>,
     ) -> &mut Entry {
-        self.last_transaction += 1;
+        self.last_transaction_number += 1;
         self.pending_transactions
-            .insert(client, (self.last_transaction, read_keys));
-        self.entries.entry(self.last_transaction).or_insert(Entry {
-            element: self.last_transaction,
-            invoked: now,
-            returned: None,
-            appended: Vec::new(),
-            read: Vec::new(),
-        })
+            .insert(client, (self.last_transaction_number, read_keys));
+        self.history
+            .entry(self.last_transaction_number)
+            .or_insert(Entry {
+                element: self.last_transaction_number,
+                invoked: now,
+                returned: None,
+                appended: Vec::new(),
+                read: Vec::new(),
+            })
     }
 
     fn begin_read(&mut self, client: u32, now: Time, keys: Vec<Bytes>) -> Bytes {
@@ -179,7 +181,7 @@ impl Workload for ListAppend {
     }
 
     fn answered(&mut self, client: u32, now: Time, response: &Answer) {
-        let Some((element, keys)) = self.pending_transactions.remove(&client) else {
+        let Some((element, read_keys)) = self.pending_transactions.remove(&client) else {
             return;
         };
         let outcome = match response {
@@ -189,30 +191,30 @@ impl Workload for ListAppend {
             }),
             Answer::Unknown => None,
         };
-        let Some(entry) = self.entries.get_mut(&element) else {
+        let Some(entry) = self.history.get_mut(&element) else {
             return;
         };
-        match (outcome, keys) {
-            (Some(Outcome::Values { items }), Some(keys)) => {
+        match (outcome, read_keys) {
+            (Some(Outcome::Values { items }), Some(read_keys)) => {
                 entry.returned = Some(now);
-                let lists = keys.iter().zip(&items).filter_map(|(key, item)| {
-                    let list = (0..LIST_COUNT).find(|list_id| list_key(*list_id) == *key)?;
-                    Some((list, item.clone()))
+                let lists = read_keys.iter().zip(&items).filter_map(|(key, item)| {
+                    let list_id = (0..LIST_COUNT).find(|list_id| list_key(*list_id) == *key)?;
+                    Some((list_id, item.clone()))
                 });
                 let lists: Vec<_> = lists.collect();
                 let read_lists = lists.iter();
-                let read_lists =
-                    read_lists.map(|(key, item)| (*key, decode_elements(item.value.as_ref())));
+                let read_lists = read_lists
+                    .map(|(list_id, item)| (*list_id, decode_elements(item.value.as_ref())));
                 entry.read = read_lists.collect();
                 let last_read_lists = lists.into_iter().take(2).collect();
                 self.last_read_lists.insert(client, last_read_lists);
-                if keys.len() > LIST_COUNT as usize {
+                if read_keys.len() > LIST_COUNT as usize {
                     self.audit(&items);
                 }
             }
             (Some(Outcome::Committed { .. }), None) => entry.returned = Some(now),
             (None, None) => {}
-            _ => drop(self.entries.remove(&element)),
+            _ => drop(self.history.remove(&element)),
         }
     }
 
@@ -229,8 +231,8 @@ impl Workload for ListAppend {
         if let Some(violation) = &self.violation {
             return Err(violation.clone());
         }
-        let entries: Vec<Entry> = self.entries.values().cloned().collect();
-        let checked_count = serializable::check(&entries).map_err(|error| Violation {
+        let history: Vec<Entry> = self.history.values().cloned().collect();
+        let checked_count = serializable::check(&history).map_err(|error| Violation {
             property: "strict_serializability",
             detail: error.to_string(),
         })?;

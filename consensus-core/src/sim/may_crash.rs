@@ -42,13 +42,13 @@ pub fn may_crash() {
 
 /// Runs a node's work. Returns false if the node crashed during it.
 #[inline]
-pub(super) fn run_with_crashes(rng: &mut Option<Chance>, work: impl FnOnce()) -> bool {
+pub(super) fn run_with_crashes(rng: &mut Option<Chance>, action: impl FnOnce()) -> bool {
     if rng.is_none() {
-        work();
+        action();
         return true;
     }
     CRASH_RNG.set(rng.take());
-    let result = catch_unwind(AssertUnwindSafe(work));
+    let result = catch_unwind(AssertUnwindSafe(action));
     *rng = CRASH_RNG.take();
     match result {
         Ok(()) => true,
@@ -57,10 +57,10 @@ pub(super) fn run_with_crashes(rng: &mut Option<Chance>, work: impl FnOnce()) ->
     }
 }
 
-/// Runs `work` with [`may_crash`] disabled.
-pub(super) fn without_crashes<T>(work: impl FnOnce() -> T) -> T {
+/// Runs `action` with [`may_crash`] disabled.
+pub(super) fn without_crashes<T>(action: impl FnOnce() -> T) -> T {
     let rng = CRASH_RNG.take();
-    let result = work();
+    let result = action();
     CRASH_RNG.set(rng);
     result
 }
@@ -75,10 +75,12 @@ mod tests {
         let mut rng = None;
         assert!(run_with_crashes(&mut rng, may_crash));
         rng = Some(Chance::new(1, 1));
-        let work = || (0..100 * CRASH_ONE_IN).for_each(|_| may_crash());
-        assert!(!run_with_crashes(&mut rng, work));
+        let call_many_times = || (0..100 * CRASH_ONE_IN).for_each(|_| may_crash());
+        assert!(!run_with_crashes(&mut rng, call_many_times));
         assert!(rng.is_some());
-        assert!(run_with_crashes(&mut rng, || without_crashes(work)));
+        assert!(run_with_crashes(&mut rng, || without_crashes(
+            call_many_times
+        )));
         assert!(rng.is_some());
         (0..10 * CRASH_ONE_IN).for_each(|_| may_crash());
     }

@@ -14,18 +14,21 @@ use alloc::{
 
 /// The smallest run found that violates the same property.
 #[derive(Clone, Debug)]
+#[doc(alias = "MinimalRun")]
 pub struct Minimal {
     /// The settings that reproduce it.
     pub settings: Settings,
     /// The violation, with its trace.
     pub outcome: Outcome,
     /// How many runs were tried.
+    #[doc(alias = "attempt_count")]
     pub tried: u32,
 }
 
 impl Minimal {
     /// The command that replays this run.
     #[must_use]
+    #[doc(alias = "replay_command")]
     pub fn replay(&self, algorithm: &str) -> String {
         replay(algorithm, self.outcome.seed, &self.settings)
     }
@@ -34,6 +37,7 @@ impl Minimal {
 /// The command that replays a seed. It uses the default time limits, [`Settings::safety`] and
 /// [`Settings::liveness`]. To replay with other limits, use [`run_with`](super::run_with).
 #[must_use]
+#[doc(alias = "replay_command")]
 pub fn replay(algorithm: &str, seed: u64, settings: &Settings) -> String {
     let defaults = Settings::default();
     let mut command = format!("cargo xtask sim --algorithm {algorithm} --seed {seed}");
@@ -45,12 +49,12 @@ pub fn replay(algorithm: &str, seed: u64, settings: &Settings) -> String {
     }
     if settings.faults != KINDS {
         let fault_names: Vec<_> = settings.faults.iter().map(ToString::to_string).collect();
-        let fault_names = if fault_names.is_empty() {
+        let fault_list = if fault_names.is_empty() {
             String::from("none")
         } else {
             fault_names.join(",")
         };
-        command.push_str(&format!(" --faults {fault_names}"));
+        command.push_str(&format!(" --faults {fault_list}"));
     }
     command
 }
@@ -68,7 +72,7 @@ pub fn minimise(settings: &Settings, rerun: &dyn Fn(&Settings) -> Outcome) -> Op
         },
         outcome: rerun(settings),
         property: "",
-        attempts: 1,
+        attempt_count: 1,
     };
     shrinker.property = shrinker.outcome.violation.as_ref()?.property;
     // Start from the fault kinds that this run actually drew. A subset of the default list would
@@ -88,7 +92,7 @@ pub fn minimise(settings: &Settings, rerun: &dyn Fn(&Settings) -> Outcome) -> Op
     Some(Minimal {
         settings,
         outcome,
-        tried: shrinker.attempts + 1,
+        tried: shrinker.attempt_count + 1,
     })
 }
 
@@ -96,13 +100,13 @@ struct Shrinker {
     settings: Settings,
     outcome: Outcome,
     property: &'static str,
-    attempts: u32,
+    attempt_count: u32,
 }
 
 impl Shrinker {
     /// Adopts `candidate` if it violates the same property in no more events.
     fn try_smaller(&mut self, candidate: Settings, rerun: &dyn Fn(&Settings) -> Outcome) -> bool {
-        self.attempts += 1;
+        self.attempt_count += 1;
         let outcome = rerun(&candidate);
         let violated_property = outcome
             .violation

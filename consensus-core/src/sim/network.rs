@@ -14,31 +14,36 @@ struct Link {
     /// Arrival time of the last message sent, to preserve order.
     last_arrival_at: u64,
     /// Extra delay of every message on this link.
-    extra_delay: u64,
+    extra_delay_nanos: u64,
 }
 
 /// Network delays, in nanoseconds, and fault rates.
 #[derive(Clone, Debug)]
 pub struct NetworkConfig {
     /// The minimum delay.
+    #[doc(alias = "delay_min_nanos")]
     pub least: u64,
     /// The mean additional delay.
     pub jitter: u64,
     /// Whether the additional delay is long-tailed. Otherwise it is uniform up to twice the mean.
+    #[doc(alias = "is_long_tailed")]
     pub tailed: bool,
     /// Whether links preserve order in the absence of faults.
     pub ordered: bool,
     /// Rate of lost messages.
     pub drop: Rate,
     /// If set, only messages of this kind are lost.
+    #[doc(alias = "dropped_kind")]
     pub only: Option<&'static str>,
     /// Rate of duplicated messages.
     pub dup: Rate,
     /// The mean extra delay of a duplicate.
+    #[doc(alias = "duplicate_delay_nanos")]
     pub echo: u64,
     /// Rate of messages that others may overtake.
     pub reorder: Rate,
     /// Multiplier for all delays, normally 1.
+    #[doc(alias = "delay_factor")]
     pub slower: u64,
 }
 
@@ -119,9 +124,9 @@ impl Network {
         link.clogged_until = link.clogged_until.max(until);
     }
 
-    /// Adds `extra_delay` to the delay of every message on this link.
-    pub(crate) fn set_extra_delay(&mut self, from: usize, to: usize, extra_delay: u64) {
-        self.links[from * self.node_count + to].extra_delay = extra_delay;
+    /// Adds `extra_delay_nanos` to the delay of every message on this link.
+    pub(crate) fn set_extra_delay(&mut self, from: usize, to: usize, extra_delay_nanos: u64) {
+        self.links[from * self.node_count + to].extra_delay_nanos = extra_delay_nanos;
     }
 
     pub(crate) fn is_open(&self, from: usize, to: usize) -> bool {
@@ -131,8 +136,9 @@ impl Network {
     /// Copies the faults of `other`, whose messages share the same links.
     pub(crate) fn copy_faults_from(&mut self, other: &Self) {
         self.config.clone_from(&other.config);
-        for (link, other) in self.links.iter_mut().zip(&other.links) {
-            (link.close_count, link.clogged_until) = (other.close_count, other.clogged_until);
+        for (link, other_link) in self.links.iter_mut().zip(&other_link.links) {
+            (link.close_count, link.clogged_until) =
+                (other_link.close_count, other_link.clogged_until);
         }
     }
 
@@ -142,9 +148,9 @@ impl Network {
             self.is_protected[from] = true;
             for &to in core_nodes {
                 let link = &mut self.links[from * self.node_count + to];
-                let extra_delay = link.extra_delay;
+                let extra_delay_nanos = link.extra_delay_nanos;
                 *link = Link {
-                    extra_delay,
+                    extra_delay_nanos,
                     ..Link::default()
                 };
             }
@@ -188,7 +194,7 @@ impl Network {
             self.rng.below(2 * config.jitter)
         };
         let delay_factor = if is_protected { 1 } else { config.slower };
-        let mut arrives_at = now + (config.least + link.extra_delay + jitter) * delay_factor;
+        let mut arrives_at = now + (config.least + link.extra_delay_nanos + jitter) * delay_factor;
         if delay_factor > 1 || link.clogged_until > arrives_at {
             self.fault_counts.delayed += 1;
             arrives_at = arrives_at.max(link.clogged_until);

@@ -46,11 +46,11 @@ impl OperatorConfig {
         driver_bug: Option<DriverBug>,
     ) -> Self {
         let mixes_procedures = tasks == OperatorTasks::All;
-        let injects = |kind| mixes_procedures && settings.faults.contains(&kind);
+        let injects_fault = |kind| mixes_procedures && settings.faults.contains(&kind);
         let allowed_actions = AllowedActions {
             changes_members: tasks != OperatorTasks::ReplaceDisks,
-            loses_disks: tasks == OperatorTasks::ReplaceDisks || injects(FaultKind::Wipe),
-            holds_nodes: injects(FaultKind::Kill),
+            loses_disks: tasks == OperatorTasks::ReplaceDisks || injects_fault(FaultKind::Wipe),
+            holds_nodes: injects_fault(FaultKind::Kill),
             mixes_procedures,
         };
         Self {
@@ -59,20 +59,20 @@ impl OperatorConfig {
         }
     }
 
-    /// The numbers of initial members and of all nodes. `default_count` is that of a run without an
+    /// The numbers of initial members and of all nodes. `default_node_count` is that of a run without an
     /// operator.
     pub(super) fn draw_nodes(
         &self,
         seed: u64,
         settings: &Settings,
         contract: Contract,
-        default_count: usize,
+        default_node_count: usize,
     ) -> (usize, usize) {
         let mut rng = Chance::new(seed, purpose::OPERATED_NODES);
         let drawn_count = [1, 1, 2, 3, 3, 3, 4, 5, 5, 6, 7][rng.below(11) as usize];
         let initial_count = match settings.nodes {
             None if self.allowed_actions.mixes_procedures => drawn_count,
-            _ => default_count,
+            _ => default_node_count,
         };
         let may_grow = self.allowed_actions.changes_members && contract == Contract::ReplicatedLog;
         let spare_count = match may_grow {
@@ -134,7 +134,7 @@ impl OperatorConfig {
     pub(super) fn slow_down_clients(&self, seed: u64, clients: &mut ClientConfig) {
         let mut rng = Chance::new(seed, purpose::OPERATED_PACE);
         if self.allowed_actions.mixes_procedures {
-            clients.think_time =
+            clients.think_time_nanos =
                 clients.count as u64 * rng.within(10 * NANOS_PER_MS..=OPERATION_INTERVAL_NANOS_MAX);
         }
     }

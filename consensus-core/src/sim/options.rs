@@ -37,12 +37,12 @@ pub enum OperatorTasks {
 #[non_exhaustive]
 pub struct RunOptions<'a, A: Algorithm> {
     settings: Settings,
-    adjust: Adjustment<'a, A::Options>,
-    groups: Option<u16>,
+    adjust_options: Adjustment<'a, A::Options>,
+    group_count: Option<u16>,
     pub(super) watch: Option<WatchFactory<'a, A>>,
     pub(super) workload: Option<Box<dyn Workload>>,
-    pub(super) quiescence: Option<fn(&mut A)>,
-    pub(super) prepare: Option<fn(&mut A)>,
+    pub(super) enable_quiescence: Option<fn(&mut A)>,
+    pub(super) before_start: Option<fn(&mut A)>,
     pub(super) operator: Option<OperatorTasks>,
     pub(super) driver_bug: Option<DriverBug>,
 }
@@ -51,7 +51,7 @@ impl<A: Algorithm> fmt::Debug for RunOptions<'_, A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RunOptions")
             .field("settings", &self.settings)
-            .field("groups", &self.groups)
+            .field("groups", &self.group_count)
             .field("operator", &self.operator)
             .finish_non_exhaustive()
     }
@@ -68,12 +68,12 @@ impl<'a, A: Algorithm> RunOptions<'a, A> {
     pub fn new(settings: &Settings) -> Self {
         Self {
             settings: settings.clone(),
-            adjust: Box::new(|_| {}),
-            groups: None,
+            adjust_options: Box::new(|_| {}),
+            group_count: None,
             watch: None,
             workload: None,
-            quiescence: None,
-            prepare: None,
+            enable_quiescence: None,
+            before_start: None,
             operator: None,
             driver_bug: None,
         }
@@ -81,7 +81,7 @@ impl<'a, A: Algorithm> RunOptions<'a, A> {
 
     /// Changes the algorithm's options that the seed has drawn, for the cluster and for each node.
     pub fn with_adjustment(mut self, adjust: impl Fn(&mut A::Options) + 'a) -> Self {
-        self.adjust = Box::new(adjust);
+        self.adjust_options = Box::new(adjust);
         self
     }
 
@@ -106,13 +106,13 @@ impl<'a, A: Algorithm> RunOptions<'a, A> {
     /// is called with each protocol before its start. Not with [groups](Self::with_groups), which
     /// always quiesce.
     pub fn with_quiescence(mut self, enable: fn(&mut A)) -> Self {
-        self.quiescence = Some(enable);
+        self.enable_quiescence = Some(enable);
         self
     }
 
     /// Calls `prepare` with each protocol before its start, for example to plant a bug.
     pub fn with_preparation(mut self, prepare: fn(&mut A)) -> Self {
-        self.prepare = Some(prepare);
+        self.before_start = Some(prepare);
         self
     }
 
@@ -126,7 +126,7 @@ impl<'a, A: Algorithm> RunOptions<'a, A> {
     /// The [operations](Settings::operations) are divided among the groups, and each history is
     /// checked separately. A violation names its group.
     pub fn with_groups(mut self, group_count: u16) -> Self {
-        self.groups = Some(group_count);
+        self.group_count = Some(group_count);
         self
     }
 
@@ -145,7 +145,9 @@ impl<'a, A: Algorithm> RunOptions<'a, A> {
 
     /// Why one of the options would have no effect.
     fn find_conflict(&self) -> Option<&'static str> {
-        if self.groups.is_some() && (self.workload.is_some() || self.quiescence.is_some()) {
+        if self.group_count.is_some()
+            && (self.workload.is_some() || self.enable_quiescence.is_some())
+        {
             return Some("a run with groups draws its own workload and quiescence");
         }
         (self.driver_bug.is_some() && self.operator.is_none())
@@ -160,6 +162,7 @@ pub struct RunReport {
     /// The counts of the run, and its violation if there is one.
     pub outcome: Outcome,
     /// The procedures that the operator has completed.
+    #[doc(alias = "operator_counts")]
     pub operated: Operated,
 }
 
@@ -177,11 +180,12 @@ pub fn simulate<A: Algorithm>(seed: u64, options: RunOptions<'_, A>) -> RunRepor
         Some(OperatorTasks::All) => shorten_safety_phase(&options.settings),
         _ => options.settings,
     };
-    let mut subject = TypedSubject::<A>::new(&*options.adjust);
-    (subject.enable_quiescence, subject.before_start) = (options.quiescence, options.prepare);
+    let mut subject = TypedSubject::<A>::new(&*options.adjust_options);
+    (subject.enable_quiescence, subject.before_start) =
+        (options.enable_quiescence, options.before_start);
     subject.watch = options.watch;
     let (subject, operator_config) = (&mut subject, operator_config.as_ref());
-    let (outcome, operator_counts) = match (conflict, options.groups) {
+    let (outcome, operator_counts) = match (conflict, options.group_count) {
         (Some(conflict), _) => configuration_failure(
             Outcome {
                 seed,

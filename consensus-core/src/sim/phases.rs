@@ -45,9 +45,9 @@ pub(super) enum Phase {
 pub(crate) struct ClientConfig {
     pub(crate) count: usize,
     /// Mean pause between a response and the next operation.
-    pub(crate) think_time: u64,
+    pub(crate) think_time_nanos: u64,
     /// Timeout of an operation.
-    pub(crate) timeout: u64,
+    pub(crate) timeout_nanos: u64,
 }
 
 #[derive(Default)]
@@ -98,7 +98,7 @@ pub(crate) struct PhaseRunner<'a> {
     /// The minimum size of the core.
     core_size_min: usize,
     /// The healed nodes that clients call in the liveness phase.
-    core: Vec<usize>,
+    core_nodes: Vec<usize>,
     /// All healed nodes, in a run with an operator.
     healed_nodes: Vec<usize>,
     /// False once the nodes with intact disks are not a quorum.
@@ -114,8 +114,8 @@ pub(crate) struct PhaseRunner<'a> {
     has_sessions: bool,
     /// The calls to which nodes of the core must respond, in order.
     received_calls: Vec<ReceivedCall>,
-    pub(crate) finished_count: u64,
-    pub(crate) unknown_count: u64,
+    pub(crate) finished_operation_count: u64,
+    pub(crate) unknown_outcome_count: u64,
     /// Why the service permanently rejected an operation.
     permanent_refusal: Option<Refusal>,
     call_count: u32,
@@ -147,7 +147,7 @@ impl<'a> PhaseRunner<'a> {
             operations_left: 0,
             phase: Phase::Safety,
             core_size_min,
-            core: Vec::new(),
+            core_nodes: Vec::new(),
             healed_nodes: Vec::new(),
             must_make_progress: true,
             catch_up_targets: Vec::new(),
@@ -155,8 +155,8 @@ impl<'a> PhaseRunner<'a> {
             closing_calls: Vec::new(),
             has_sessions: false,
             received_calls: Vec::new(),
-            finished_count: 0,
-            unknown_count: 0,
+            finished_operation_count: 0,
+            unknown_outcome_count: 0,
             permanent_refusal: None,
             call_count: 0,
         }
@@ -229,12 +229,12 @@ impl<'a> PhaseRunner<'a> {
         &mut self,
         settings: &Settings,
     ) -> Result<Vec<(&'static str, u64)>, Violation> {
-        let is_served = self.closing_calls.is_empty()
+        let are_clients_served = self.closing_calls.is_empty()
             && self
                 .clients
                 .iter()
                 .all(|client| client.completed_operations >= REQUIRED_OPERATIONS);
-        if !is_served && self.must_make_progress {
+        if !are_clients_served && self.must_make_progress {
             let liveness_violation = || self.liveness_violation(settings.liveness);
             return Err(self
                 .permanent_refusal
@@ -308,10 +308,10 @@ impl<'a> PhaseRunner<'a> {
 
     fn on_callback(&mut self, callback: Callback) -> Result<(), Violation> {
         match callback {
-            Callback::Inject(source) => self.faults.inject(&mut *self.world, source),
+            Callback::Inject(source_index) => self.faults.inject(&mut *self.world, source_index),
             Callback::Heal(repair_index) => self.faults.heal(&mut *self.world, repair_index),
             Callback::Client(client) => self.send_call(client as usize),
-            Callback::Timeout(client, call) => self.on_timeout(client as usize, call),
+            Callback::Timeout(client, call_number) => self.on_timeout(client as usize, call_number),
             Callback::Operator => self.run_operator_turn(),
             Callback::Deadline(1) => {
                 self.phase = self.phase.max(Phase::Liveness);
@@ -357,8 +357,8 @@ impl<'a> PhaseRunner<'a> {
         self.world.trace_event(None, || {
             super::trace::What::Note(format!("liveness: {} are healed", node_names.join(" ")))
         });
-        self.core = core_nodes;
-        self.faults.freeze(&mut *self.world, &self.core)?;
+        self.core_nodes = core_nodes;
+        self.faults.freeze(&mut *self.world, &self.core_nodes)?;
         for client in 0..self.clients.len() {
             self.clients[client].node_index = self.pick_node();
             if self.clients[client].pending_call.is_none() {
@@ -426,7 +426,7 @@ impl<'a> PhaseRunner<'a> {
             })
             .collect();
         let core_names: Vec<_> = self
-            .core
+            .core_nodes
             .iter()
             .map(|node_index| format!("{}", node_index + 1))
             .collect();

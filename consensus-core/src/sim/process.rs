@@ -87,8 +87,8 @@ impl<A: Protocol> Outlet<A::Message, A::Event> for Output<A> {
 /// A clock that may run too fast or too slow. Starts at zero with its process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
-    world_base: u64,
-    local_base: u64,
+    world_base_nanos: u64,
+    local_base_nanos: u64,
     /// Local nanoseconds per million nanoseconds of world time.
     rate: u64,
 }
@@ -96,10 +96,10 @@ pub(crate) struct Clock {
 impl Clock {
     pub(crate) const NORMAL_RATE: u64 = 1_000_000;
 
-    pub(crate) const fn starting_at(world_base: u64) -> Self {
+    pub(crate) const fn starting_at(world_base_nanos: u64) -> Self {
         Self {
-            world_base,
-            local_base: 0,
+            world_base_nanos,
+            local_base_nanos: 0,
             rate: Self::NORMAL_RATE,
         }
     }
@@ -107,33 +107,33 @@ impl Clock {
     /// A clock that shows the world's time.
     pub(crate) const fn synchronized() -> Self {
         Self {
-            world_base: 0,
-            local_base: 0,
+            world_base_nanos: 0,
+            local_base_nanos: 0,
             rate: Self::NORMAL_RATE,
         }
     }
 
     #[inline]
     pub(crate) fn read(&self, world_now: u64) -> Time {
-        let elapsed_nanos = world_now - self.world_base;
+        let elapsed_nanos = world_now - self.world_base_nanos;
         if self.rate == Self::NORMAL_RATE {
-            return Time::from_nanos(self.local_base + elapsed_nanos);
+            return Time::from_nanos(self.local_base_nanos + elapsed_nanos);
         }
         let elapsed_nanos =
             u128::from(elapsed_nanos) * u128::from(self.rate) / u128::from(Self::NORMAL_RATE);
-        Time::from_nanos(self.local_base + elapsed_nanos as u64)
+        Time::from_nanos(self.local_base_nanos + elapsed_nanos as u64)
     }
 
     /// The world's time when this clock shows `local_time`, or just after.
     #[inline]
     pub(crate) fn world_time(&self, local_time: Time) -> u64 {
-        let remaining_nanos = local_time.as_nanos().saturating_sub(self.local_base);
+        let remaining_nanos = local_time.as_nanos().saturating_sub(self.local_base_nanos);
         if self.rate == Self::NORMAL_RATE {
-            return self.world_base.saturating_add(remaining_nanos);
+            return self.world_base_nanos.saturating_add(remaining_nanos);
         }
         let remaining_nanos = (u128::from(remaining_nanos) * u128::from(Self::NORMAL_RATE))
             .div_ceil(u128::from(self.rate));
-        self.world_base
+        self.world_base_nanos
             .saturating_add(u64::try_from(remaining_nanos).unwrap_or(u64::MAX))
     }
 
@@ -145,8 +145,8 @@ impl Clock {
     /// Changes the clock's rate from now on.
     pub(crate) fn set_rate(&mut self, world_now: u64, rate: u64) {
         *self = Self {
-            world_base: world_now,
-            local_base: self.read(world_now).as_nanos(),
+            world_base_nanos: world_now,
+            local_base_nanos: self.read(world_now).as_nanos(),
             rate,
         };
     }
@@ -218,11 +218,11 @@ mod tests {
             clock.set_rate(5_000, rate);
             assert_eq!(clock.read(5_000), Time::from_nanos(4_000));
             for local_nanos in [4_000, 4_001, 5_123, 1_000_000] {
-                let global_time = clock.world_time(Time::from_nanos(local_nanos));
-                assert!(clock.read(global_time) >= Time::from_nanos(local_nanos));
+                let world_nanos = clock.world_time(Time::from_nanos(local_nanos));
+                assert!(clock.read(world_nanos) >= Time::from_nanos(local_nanos));
                 assert!(
-                    global_time == 5_000
-                        || clock.read(global_time - 1) < Time::from_nanos(local_nanos)
+                    world_nanos == 5_000
+                        || clock.read(world_nanos - 1) < Time::from_nanos(local_nanos)
                 );
             }
         }

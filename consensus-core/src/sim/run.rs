@@ -29,17 +29,22 @@ const NANOS_PER_MS: u64 = 1_000_000;
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The number of nodes. With `None`, the seed draws 3 to 7.
+    #[doc(alias = "node_count")]
     pub nodes: Option<usize>,
     /// Operations of the safety phase.
+    #[doc(alias = "operation_count")]
     pub operations: u64,
     /// The kinds of fault that may be drawn, out of [`KINDS`]. Default: all within the algorithm's
     /// fault model.
     pub faults: Vec<FaultKind>,
     /// Keep every step of the trace.
+    #[doc(alias = "records_trace")]
     pub trace: bool,
     /// The longest that the safety phase may take, in virtual time.
+    #[doc(alias = "safety_phase_timeout")]
     pub safety: Duration,
     /// The time limit, in virtual time, for the healed core to complete its operations.
+    #[doc(alias = "liveness_phase_timeout")]
     pub liveness: Duration,
 }
 
@@ -64,14 +69,17 @@ pub struct Outcome {
     /// How many nodes the run had.
     pub nodes: usize,
     /// The drawn settings, as text.
+    #[doc(alias = "config_description")]
     pub drawn: String,
     /// Steps of the world.
+    #[doc(alias = "event_count")]
     pub events: u64,
     /// A hash of all steps, to check that two runs took the same ones.
     pub trace_hash: u64,
     /// Operations that ended, with a result or an unknown outcome.
     pub operations: u64,
     /// Operations of unknown outcome among them.
+    #[doc(alias = "unknown_outcome_count")]
     pub unknown: u64,
     /// The numbers of snapshots taken locally, and received from another node.
     pub snapshots: (u64, u64),
@@ -83,6 +91,7 @@ pub struct Outcome {
     pub violation: Option<Violation>,
     /// The violated property, if that is [expected](Algorithm::EXPECTED): a fault outside the
     /// algorithm's fault model was requested by name and injected.
+    #[doc(alias = "expected_violation")]
     pub expected: Option<Violation>,
     /// Every step, if [`Settings::trace`] is set.
     pub trace: Vec<TraceEvent>,
@@ -119,19 +128,19 @@ pub(super) fn run_subject(
     operator_config: Option<&OperatorConfig>,
 ) -> (Outcome, Operated) {
     let (mut shape_rng, contract) = (Chance::new(seed, purpose::SHAPE), subject.contract());
-    let default_count = draw_node_count(&mut shape_rng, settings);
-    let (initial_count, node_count) = operator_config
-        .map_or((default_count, default_count), |operator_config| {
-            operator_config.draw_nodes(seed, settings, contract, default_count)
-        });
+    let default_node_count = draw_node_count(&mut shape_rng, settings);
+    let (initial_node_count, node_count) = operator_config.map_or(
+        (default_node_count, default_node_count),
+        |operator_config| operator_config.draw_nodes(seed, settings, contract, default_node_count),
+    );
     let world_config = draw_world(&mut shape_rng);
     let mut outcome = Outcome {
         seed,
         nodes: node_count,
         ..Outcome::default()
     };
-    let (initial_members, members) = match first_nodes(initial_count)
-        .and_then(|initial_members| Ok((initial_members, first_nodes(node_count)?)))
+    let (initial_members, members) = match numbered_members(initial_node_count)
+        .and_then(|initial_members| Ok((initial_members, numbered_members(node_count)?)))
     {
         Ok(member_sets) => member_sets,
         Err(e) => return configuration_failure(outcome, &e),
@@ -141,14 +150,14 @@ pub(super) fn run_subject(
         // Only the operator knows which disks the group can afford to lose.
         _ if operator_config.is_some() => node_count,
         // Transfers concern all nodes, and in the end each has to report its accounts.
-        None if contract == Contract::AtomicCommit => initial_count,
+        None if contract == Contract::AtomicCommit => initial_node_count,
         _ => subject.nodes_needed(&initial_members),
     };
-    let damage_budget = node_count.saturating_sub(nodes_needed);
+    let damageable_disk_count = node_count.saturating_sub(nodes_needed);
     let excluded_faults = drawn_config.excluded_faults;
-    let mut faults = draw_faults(seed, settings, excluded_faults, damage_budget);
+    let mut faults = draw_faults(seed, settings, excluded_faults, damageable_disk_count);
     faults.prolong(excluded_faults, drawn_config.harmful_after);
-    outcome.drawn = describe_config(&drawn_config.options, &world_config, &faults);
+    outcome.drawn = describe_config(&drawn_config.options_text, &world_config, &faults);
     let workload = workload.unwrap_or_else(|| match contract {
         Contract::Register | Contract::ReplicatedLog => Box::new(KeyValue::draw(&mut shape_rng)),
         Contract::AtomicCommit => {
@@ -236,7 +245,7 @@ pub(super) fn set_up<'a>(
 }
 
 /// The nodes 1 to `node_count`.
-pub(super) fn first_nodes(node_count: usize) -> Result<Members, QuorumError> {
+pub(super) fn numbered_members(node_count: usize) -> Result<Members, QuorumError> {
     Members::new((1..=node_count as u16).map(NodeId))
 }
 
@@ -252,31 +261,31 @@ pub(super) fn draw_faults(
     seed: u64,
     settings: &Settings,
     excluded_faults: &[FaultKind],
-    damage_budget: usize,
+    damageable_disk_count: usize,
 ) -> Faults {
     let mut kinds = settings.faults.clone();
     if kinds == KINDS {
         kinds.retain(|kind| !excluded_faults.contains(kind));
     }
-    Faults::draw(seed, &kinds, damage_budget)
+    Faults::draw(seed, &kinds, damageable_disk_count)
 }
 
 pub(super) fn draw_clients(shape_rng: &mut Chance) -> ClientConfig {
     ClientConfig {
         count: 1 + shape_rng.below(8) as usize,
-        think_time: shape_rng.within(0..=40 * NANOS_PER_MS),
-        timeout: shape_rng.within(100 * NANOS_PER_MS..=2_000 * NANOS_PER_MS),
+        think_time_nanos: shape_rng.within(0..=40 * NANOS_PER_MS),
+        timeout_nanos: shape_rng.within(100 * NANOS_PER_MS..=2_000 * NANOS_PER_MS),
     }
 }
 
 /// The text of [`Outcome::drawn`].
 pub(super) fn describe_config(
-    options: &str,
+    options_text: &str,
     world_config: &WorldConfig,
     faults: &Faults,
 ) -> String {
     format!(
-        "{options} {world_config:?}{FAULTS_LABEL}{:?}",
+        "{options_text} {world_config:?}{FAULTS_LABEL}{:?}",
         faults.enabled_kinds()
     )
 }
@@ -313,8 +322,8 @@ impl Outcome {
         }
         self.events = runner.world.event_count;
         self.snapshots = runner.world.counts.snapshots;
-        self.operations = runner.finished_count;
-        self.unknown = runner.unknown_count;
+        self.operations = runner.finished_operation_count;
+        self.unknown = runner.unknown_outcome_count;
     }
 }
 
@@ -347,16 +356,16 @@ pub(super) fn draw_world(shape_rng: &mut Chance) -> WorldConfig {
         let upper_bound = min << shape_rng.below(u64::from(doublings) + 1);
         shape_rng.within(min..=upper_bound.max(min))
     };
-    let min_latency = log_uniform(20_000, 4 * NANOS_PER_MS);
-    let jitter = log_uniform(10_000, 8 * NANOS_PER_MS);
-    let sync_latency_min = log_uniform(10_000, 4 * NANOS_PER_MS);
-    let sync_jitter = log_uniform(10_000, 4 * NANOS_PER_MS);
+    let latency_min_nanos = log_uniform(20_000, 4 * NANOS_PER_MS);
+    let jitter_nanos = log_uniform(10_000, 8 * NANOS_PER_MS);
+    let sync_latency_min_nanos = log_uniform(10_000, 4 * NANOS_PER_MS);
+    let sync_jitter_nanos = log_uniform(10_000, 4 * NANOS_PER_MS);
     let sync_depth = log_uniform(1, 4) as u32;
     let segment_records = log_uniform(1, 32);
     WorldConfig {
         weather: NetworkConfig {
-            least: min_latency,
-            jitter,
+            least: latency_min_nanos,
+            jitter: jitter_nanos,
             tailed: shape_rng.one_in(1, 2),
             ordered: shape_rng.one_in(1, 2),
             drop: Rate(0),
@@ -366,8 +375,8 @@ pub(super) fn draw_world(shape_rng: &mut Chance) -> WorldConfig {
             reorder: Rate(0),
             slower: 1,
         },
-        sync_least: sync_latency_min,
-        sync_jitter,
+        sync_least: sync_latency_min_nanos,
+        sync_jitter: sync_jitter_nanos,
         sync_depth,
         gather: if shape_rng.one_in(1, 2) {
             shape_rng.within(1_000..=NANOS_PER_MS)

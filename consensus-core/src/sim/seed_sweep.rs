@@ -14,31 +14,37 @@ use std::println;
 ///
 /// # Panics
 /// On a violation, with how to replay its seed. Also if a property was never checked.
+#[doc(alias = "check_seeds")]
 pub fn hold<A: Algorithm>(
     seeds: Range<u64>,
     settings: &Settings,
     adjust: &dyn Fn(&mut A::Options),
 ) -> Outcome {
-    let mut sum = Outcome::default();
+    let mut total_outcome = Outcome::default();
     for seed in seeds {
         let outcome = run_with::<A>(seed, settings, adjust, None);
         if let Some(violation) = &outcome.violation {
             let replay_hint = replay_instructions::<A>(&outcome, settings, adjust);
             panic!("{violation}\n{}\n{replay_hint}", outcome.drawn);
         }
-        sum.add(&outcome);
+        total_outcome.add(&outcome);
     }
     println!(
         "{} events, {} operations ({} unknown), {:?} snapshots kept and received, {:?}, {:?}",
-        sum.events, sum.operations, sum.unknown, sum.snapshots, sum.faults, sum.checks
+        total_outcome.events,
+        total_outcome.operations,
+        total_outcome.unknown,
+        total_outcome.snapshots,
+        total_outcome.faults,
+        total_outcome.checks
     );
-    for (property, count) in &sum.checks {
+    for (property, count) in &total_outcome.checks {
         assert!(*count > 0, "never checked: {property}");
     }
-    sum
+    total_outcome
 }
 
-/// [Simulates](simulate) each of `seeds` with the options that `options` returns for it, as one test.
+/// [Simulates](simulate) each of `seeds` with the options that `options_for_seed` returns for it, as one test.
 /// Returns and prints the sum of the reports.
 ///
 /// # Panics
@@ -47,10 +53,10 @@ pub fn hold<A: Algorithm>(
 /// with [all tasks](OperatorTasks::All) at most one seed in ten may lose its quorum.
 pub fn simulate_seeds<'a, A: Algorithm + 'a>(
     seeds: impl IntoIterator<Item = u64>,
-    options: impl Fn(u64) -> RunOptions<'a, A>,
+    options_for_seed: impl Fn(u64) -> RunOptions<'a, A>,
 ) -> RunReport {
     check_reports(&mut seeds.into_iter().map(|seed| {
-        let options = options(seed);
+        let options = options_for_seed(seed);
         (options.operator, simulate(seed, options))
     }))
 }
@@ -59,7 +65,7 @@ pub fn simulate_seeds<'a, A: Algorithm + 'a>(
 pub(super) fn check_reports(
     reports: &mut dyn Iterator<Item = (Option<OperatorTasks>, RunReport)>,
 ) -> RunReport {
-    let (mut sum, mut tasks_per_seed) = (RunReport::default(), Vec::new());
+    let (mut total_report, mut tasks_per_seed) = (RunReport::default(), Vec::new());
     for (tasks, RunReport { outcome, operated }) in reports {
         if let Some(violation) = &outcome.violation {
             let (seed, drawn_config) = (outcome.seed, &outcome.drawn);
@@ -68,18 +74,18 @@ pub(super) fn check_reports(
                 seed.saturating_add(1)
             );
         }
-        sum.outcome.add(&outcome);
-        sum.operated.add(&operated);
+        total_report.outcome.add(&outcome);
+        total_report.operated.add(&operated);
         tasks_per_seed.push(tasks);
     }
-    let (seed_count, operator_counts) = (tasks_per_seed.len() as u64, &sum.operated);
+    let (seed_count, operator_counts) = (tasks_per_seed.len() as u64, &total_report.operated);
     println!(
         "{seed_count} seeds: {:?}, {operator_counts:?}",
-        sum.outcome.checks
+        total_report.outcome.checks
     );
     tasks_per_seed.dedup();
     for tasks in tasks_per_seed.into_iter().flatten() {
-        let is_enough = match tasks {
+        let has_enough_coverage = match tasks {
             OperatorTasks::All => 10 * operator_counts.quorum_lost <= seed_count,
             OperatorTasks::ReplaceNodes => {
                 operator_counts
@@ -91,11 +97,11 @@ pub(super) fn check_reports(
             OperatorTasks::ReplaceDisks => operator_counts.readmitted > seed_count / 3,
         };
         assert!(
-            is_enough,
+            has_enough_coverage,
             "{seed_count} seeds have tested too little: {operator_counts:?}"
         );
     }
-    sum
+    total_report
 }
 
 /// The name of a type as a test would write it.
@@ -125,8 +131,8 @@ fn replay_instructions<A: Algorithm>(
     let defaults = Settings::default();
     let has_custom_limits =
         (settings.safety, settings.liveness) != (defaults.safety, defaults.liveness);
-    let name = short_type_name::<A>();
-    let call = format!("run_with::<{name}>({seed}, &settings, &adjust, None)");
+    let algorithm_type = short_type_name::<A>();
+    let call = format!("run_with::<{algorithm_type}>({seed}, &settings, &adjust, None)");
     if is_adjusted || has_custom_limits {
         return format!(
             "this test changes the drawn options or the time limits, which no command does; replay with its settings \
@@ -142,8 +148,9 @@ fn replay_instructions<A: Algorithm>(
 ///
 /// # Panics
 /// If a seed takes different steps the second time, or two seeds take the same steps.
+#[doc(alias = "assert_deterministic")]
 pub fn repeats<A: Algorithm>(seeds: Range<u64>) {
-    let hashes = || -> Vec<_> {
+    let hash_runs = || -> Vec<_> {
         let outcomes = seeds
             .clone()
             .map(|seed| run::<A>(seed, &Settings::default()));
@@ -151,7 +158,7 @@ pub fn repeats<A: Algorithm>(seeds: Range<u64>) {
             .map(|outcome| (outcome.trace_hash, outcome.events))
             .collect()
     };
-    let (mut first_hashes, second_hashes) = (hashes(), hashes());
+    let (mut first_hashes, second_hashes) = (hash_runs(), hash_runs());
     assert_eq!(
         first_hashes, second_hashes,
         "a seed took other steps the second time"

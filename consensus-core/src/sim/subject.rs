@@ -28,7 +28,7 @@ pub(super) struct WorldPlan<'a> {
 /// The consequences of the options that a seed has drawn.
 pub(super) struct DrawnOptions {
     /// The options as text.
-    pub(super) options: String,
+    pub(super) options_text: String,
     /// [`Algorithm::outside`].
     pub(super) excluded_faults: &'static [FaultKind],
     /// [`Algorithm::harmful_after`].
@@ -68,7 +68,7 @@ pub(super) trait Subject<'a> {
 pub(super) struct TypedSubject<'a, A: Algorithm> {
     options: A::Options,
     /// Changes the options that the seed has drawn.
-    adjust: &'a dyn Fn(&mut A::Options),
+    adjust_options: &'a dyn Fn(&mut A::Options),
     pub(super) service_factory: Option<ServiceFactory<A>>,
     /// If set, hosts send liveness probes, and each protocol is passed to this function.
     pub(super) enable_quiescence: Option<fn(&mut A)>,
@@ -79,10 +79,10 @@ pub(super) struct TypedSubject<'a, A: Algorithm> {
 }
 
 impl<'a, A: Algorithm> TypedSubject<'a, A> {
-    pub(super) fn new(adjust: &'a dyn Fn(&mut A::Options)) -> Self {
+    pub(super) fn new(adjust_options: &'a dyn Fn(&mut A::Options)) -> Self {
         Self {
             options: A::Options::default(),
-            adjust,
+            adjust_options,
             service_factory: None,
             enable_quiescence: None,
             before_start: None,
@@ -106,9 +106,9 @@ impl<'a, A: Algorithm + 'a> Subject<'a> for TypedSubject<'a, A> {
 
     fn draw(&mut self, seed: u64, initial_members: &Members) -> DrawnOptions {
         self.options = draw_options::<A>(seed, initial_members);
-        (self.adjust)(&mut self.options);
+        (self.adjust_options)(&mut self.options);
         DrawnOptions {
-            options: format!("{:?}", self.options),
+            options_text: format!("{:?}", self.options),
             excluded_faults: A::outside(&self.options),
             harmful_after: A::harmful_after(&self.options),
             timeouts: A::timeouts(&self.options),
@@ -143,7 +143,7 @@ impl<'a, A: Algorithm + 'a> Subject<'a> for TypedSubject<'a, A> {
             for _ in 0..node_count {
                 let mut node_options =
                     A::draw_for_node(&self.options, &mut |range| rng.within(range));
-                (self.adjust)(&mut node_options);
+                (self.adjust_options)(&mut node_options);
                 options_by_node.push(node_options);
             }
             world.set_node_options(options_by_node)?;

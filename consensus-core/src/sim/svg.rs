@@ -62,9 +62,9 @@ struct Diagram<'a> {
     send_positions: SortedMap<u64, (usize, NodeId)>,
     /// Messages that were delivered or lost.
     finished_messages: SortedSet<u64>,
-    lines: String,
-    marks: String,
-    texts: String,
+    lines_svg: String,
+    marks_svg: String,
+    texts_svg: String,
 }
 
 fn node_x(node: NodeId) -> i64 {
@@ -83,18 +83,18 @@ fn escape(text: &str) -> String {
 
 /// Shortens a label by dropping field names and truncating it.
 fn shorten_label(text: &str) -> String {
-    let mut words = String::new();
+    let mut label = String::new();
     for word in plain(text).split(' ') {
         let is_field = word.ends_with(':') && word.len() > 1;
         if !is_field {
-            words.push_str(word);
-            words.push(' ');
+            label.push_str(word);
+            label.push(' ');
         }
     }
-    let words = words.trim_end();
-    match words.char_indices().nth(LABEL_CHARS_MAX) {
-        None => words.to_string(),
-        Some((end, _)) => format!("{}…", words[..end].trim_end()),
+    let label = label.trim_end();
+    match label.char_indices().nth(LABEL_CHARS_MAX) {
+        None => label.to_string(),
+        Some((end, _)) => format!("{}…", label[..end].trim_end()),
     }
 }
 
@@ -113,15 +113,15 @@ impl<'a> Diagram<'a> {
                 _ => {}
             }
         }
-        let (lines, marks, texts) = (String::new(), String::new(), String::new());
+        let (lines_svg, marks_svg, texts_svg) = (String::new(), String::new(), String::new());
         Self {
             node_count,
             events,
             send_positions,
             finished_messages,
-            lines,
-            marks,
-            texts,
+            lines_svg,
+            marks_svg,
+            texts_svg,
         }
     }
 
@@ -131,25 +131,25 @@ impl<'a> Diagram<'a> {
 
     fn draw_line(&mut self, class: &str, from: (i64, i64), to: (i64, i64)) {
         let (x1, y1, x2, y2) = (from.0, from.1, to.0, to.1);
-        let tip = match class {
+        let arrowhead_attribute = match class {
             "message" => " marker-end=\"url(#tip)\"",
             _ => "",
         };
         let _ = write!(
-            self.lines,
-            "<line class=\"{class}\" x1=\"{x1}\" y1=\"{y1}\" x2=\"{x2}\" y2=\"{y2}\"{tip}/>"
+            self.lines_svg,
+            "<line class=\"{class}\" x1=\"{x1}\" y1=\"{y1}\" x2=\"{x2}\" y2=\"{y2}\"{arrowhead_attribute}/>"
         );
     }
 
     /// Draws a label to the right or left of a node's line.
-    fn draw_label(&mut self, node: NodeId, row: usize, class: &str, is_right: bool, text: &str) {
-        let (text_x, anchor) = if is_right {
+    fn draw_label(&mut self, node: NodeId, row: usize, class: &str, is_on_right: bool, text: &str) {
+        let (text_x, anchor) = if is_on_right {
             (node_x(node) + 9, "start")
         } else {
             (node_x(node) - 9, "end")
         };
         let _ = write!(
-            self.texts,
+            self.texts_svg,
             "<text class=\"halo {class}\" x=\"{text_x}\" y=\"{}\" text-anchor=\"{anchor}\">{}</text>",
             row_y(row) + 4,
             escape(text)
@@ -158,7 +158,7 @@ impl<'a> Diagram<'a> {
 
     /// Draws each node's line, dashed while the node is down.
     fn draw_lifelines(&mut self) {
-        let bottom = row_y(self.events.len());
+        let bottom_y = row_y(self.events.len());
         for node in (1..=self.node_count).map(NodeId) {
             let mut start_y = TOP_MARGIN - 20;
             let mut is_up = true;
@@ -180,7 +180,7 @@ impl<'a> Diagram<'a> {
             self.draw_line(
                 if is_up { "life" } else { "dead" },
                 (node_x(node), start_y),
-                (node_x(node), bottom),
+                (node_x(node), bottom_y),
             );
         }
     }
@@ -196,19 +196,19 @@ impl<'a> Diagram<'a> {
                 early,
                 ..
             } => {
-                let is_right = *to >= node;
+                let is_on_right = *to >= node;
                 if early.is_some() {
                     let (cx, cy) = (node_x(node), row_y(row));
                     let _ = write!(
-                        self.marks,
+                        self.marks_svg,
                         "<circle class=\"early\" cx=\"{cx}\" cy=\"{cy}\" r=\"4\"/>"
                     );
                 }
                 if !self.finished_messages.contains(id) {
-                    let end = node_x(node) + if is_right { 60 } else { -60 };
-                    self.draw_line("open", (node_x(node), row_y(row)), (end, row_y(row) + 14));
+                    let end_x = node_x(node) + if is_on_right { 60 } else { -60 };
+                    self.draw_line("open", (node_x(node), row_y(row)), (end_x, row_y(row) + 14));
                 }
-                self.draw_label(node, row, "", is_right, &shorten_label(text));
+                self.draw_label(node, row, "", is_on_right, &shorten_label(text));
             }
             What::Received { id, .. } => {
                 if let Some((sent_row, from)) = self.send_positions.get(id).copied() {
@@ -241,7 +241,7 @@ impl<'a> Diagram<'a> {
                 let class = if *forced { "record" } else { "record lazy" };
                 let (left, top) = (node_x(node) - 4, row_y(row) - 4);
                 let _ = write!(
-                    self.marks,
+                    self.marks_svg,
                     "<rect class=\"{class}\" x=\"{left}\" y=\"{top}\" width=\"8\" height=\"8\"/>"
                 );
                 self.draw_label(
@@ -255,7 +255,7 @@ impl<'a> Diagram<'a> {
             What::Synced { upto } => {
                 let (cx, cy) = (node_x(node), row_y(row));
                 let _ = write!(
-                    self.marks,
+                    self.marks_svg,
                     "<circle class=\"synced\" cx=\"{cx}\" cy=\"{cy}\" r=\"4\"/>"
                 );
                 self.draw_label(node, row, "", true, &format!("{upto} on disk"));
@@ -291,7 +291,7 @@ impl<'a> Diagram<'a> {
             Some((end, _)) => format!("{}…", escape(&text[..end])),
         };
         let _ = write!(
-            self.texts,
+            self.texts_svg,
             "<text class=\"step\" x=\"10\" y=\"{}\">{text}</text>",
             center_y + 4
         );
@@ -299,7 +299,7 @@ impl<'a> Diagram<'a> {
 
     fn draw_cross(&mut self, (cx, cy): (i64, i64), half_size: i64) {
         let _ = write!(
-            self.marks,
+            self.marks_svg,
             "<path class=\"crash\" d=\"M{} {}L{} {}M{} {}L{} {}\"/>",
             cx - half_size,
             cy - half_size,
@@ -334,9 +334,9 @@ impl<'a> Diagram<'a> {
                 name(node)
             );
         }
-        out.push_str(&self.lines);
-        out.push_str(&self.marks);
-        out.push_str(&self.texts);
+        out.push_str(&self.lines_svg);
+        out.push_str(&self.marks_svg);
+        out.push_str(&self.texts_svg);
         out.push_str("</svg>\n");
         out
     }

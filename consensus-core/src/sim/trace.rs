@@ -50,6 +50,7 @@ pub enum What {
         kind: &'static str,
     },
     /// A message is duplicated.
+    #[doc(alias = "Duplicated")]
     Doubled {
         id: u64,
         from: NodeId,
@@ -65,6 +66,7 @@ pub enum What {
     /// Records up to `upto` are durable.
     Synced { upto: Lsn },
     /// The protocol reports an event to the application.
+    #[doc(alias = "Event")]
     Told(String),
     /// A client receives a response.
     Answered(String),
@@ -145,18 +147,20 @@ impl fmt::Display for TraceEvent {
 
 /// A node's name in scenarios: `a` for node 1, and so on. Beyond `z`, the number itself.
 #[must_use]
+#[doc(alias = "node_name")]
 pub fn name(node: NodeId) -> String {
     match u8::try_from(node.0) {
-        Ok(n @ 1..=26) => String::from(char::from(b'a' + n - 1)),
+        Ok(number @ 1..=26) => String::from(char::from(b'a' + number - 1)),
         _ => alloc::format!("{node}"),
     }
 }
 
 /// The inverse of [`name`].
 #[must_use]
+#[doc(alias = "parse_node_name")]
 pub fn node(text: &str) -> Option<NodeId> {
     match text.as_bytes() {
         [letter @ b'a'..=b'z'] => Some(NodeId(u16::from(letter - b'a') + 1)),
-        _ => text.parse().ok().filter(|n| *n > 0).map(NodeId),
+        _ => text.parse().ok().filter(|number| *number > 0).map(NodeId),
     }
 }

@@ -43,7 +43,7 @@ struct Transfer {
 struct Audit {
     balance_changes: BTreeMap<u64, i64>,
     prepared_count: usize,
-    locks: u64,
+    lock_count: u64,
 }
 
 /// Transfers over all or some of the nodes. A client retries a transfer that aborted on a lock
@@ -58,9 +58,9 @@ pub struct Transfers {
     read_only_percent: u64,
     transfers: Vec<Transfer>,
     /// Each client's transfer in flight, or `None` for an audit.
-    pending: SortedMap<u32, Option<usize>>,
+    pending_transfers: SortedMap<u32, Option<usize>>,
     /// The transfer that each client retries next.
-    retries: SortedMap<u32, usize>,
+    transfers_to_retry: SortedMap<u32, usize>,
     audits: SortedMap<NodeId, Audit>,
 }
 
@@ -74,8 +74,8 @@ impl Transfers {
             all_nodes_percent: rng.within(0..=100),
             read_only_percent: rng.within(0..=30),
             transfers: Vec::new(),
-            pending: SortedMap::new(),
-            retries: SortedMap::new(),
+            pending_transfers: SortedMap::new(),
+            transfers_to_retry: SortedMap::new(),
             audits: SortedMap::new(),
         }
     }
@@ -93,8 +93,8 @@ impl Transfers {
         let mut writers: Vec<NodeId> = Vec::new();
         for node in nodes {
             let account = rng.below(self.account_count);
-            let (mut delta, writes) = (0, rng.below(100) >= self.read_only_percent);
-            if writes {
+            let (mut delta, is_writer) = (0, rng.below(100) >= self.read_only_percent);
+            if is_writer {
                 delta = rng.within(0..=4) as i64 - 2;
                 writers.push(node);
             }
@@ -106,24 +106,30 @@ impl Transfers {
         }
         // The first writer offsets all others, so that shared and witness accounts each sum to
         // zero.
-        if let Some((first, others)) = writers.split_first() {
-            let sum: i64 = updates.iter().map(|update| update.delta).sum();
-            if let Some(update) = updates.iter_mut().find(|update| update.node == *first) {
-                update.delta -= sum;
+        if let Some((first_writer, other_writers)) = writers.split_first() {
+            let delta_sum: i64 = updates.iter().map(|update| update.delta).sum();
+            if let Some(update) = updates
+                .iter_mut()
+                .find(|update| update.node == *first_writer)
+            {
+                update.delta -= delta_sum;
             }
             let account = FIRST_WITNESS_ACCOUNT + transfer_index;
-            let witness = |node: &NodeId, delta| Update {
+            let witness_update = |node: &NodeId, delta| Update {
                 node: *node,
                 account,
                 delta,
             };
             // A sole writer moves money between two witness accounts.
-            let sole_writer_credit = if others.is_empty() { 1 } else { 0 };
-            updates.push(witness(first, sole_writer_credit - others.len() as i64));
-            updates.extend(others.iter().map(|node| witness(node, 1)));
-            if others.is_empty() {
+            let sole_writer_credit = if other_writers.is_empty() { 1 } else { 0 };
+            updates.push(witness_update(
+                first_writer,
+                sole_writer_credit - other_writers.len() as i64,
+            ));
+            updates.extend(other_writers.iter().map(|node| witness_update(node, 1)));
+            if other_writers.is_empty() {
                 updates.push(Update {
-                    node: *first,
+                    node: *first_writer,
                     account: 2 * FIRST_WITNESS_ACCOUNT + transfer_index,
                     delta: -1,
                 });
@@ -140,7 +146,11 @@ impl Transfers {
     fn check_transfer(&self, transfer_index: usize, transfer: &Transfer) -> Result<(), Violation> {
         let account = FIRST_WITNESS_ACCOUNT + transfer_index as u64;
         let mut nodes_by_effect = (Vec::new(), Vec::new());
-        for update in transfer.updates.iter().filter(|u| u.account == account) {
+        for update in transfer
+            .updates
+            .iter()
+            .filter(|update| update.account == account)
+        {
             let audit = self.audits.get(&update.node);
             match audit.and_then(|audit| audit.balance_changes.get(&account)) {
                 Some(change) if *change == update.delta => nodes_by_effect.0.push(update.node),
@@ -178,39 +188,46 @@ impl Transfers {
 
     /// Checks that the shared accounts hold the sum of the committed transfers.
     fn check_sums(&self) -> Result<(), Violation> {
-        let mut expected: BTreeMap<(NodeId, u64), i64> = BTreeMap::new();
+        let mut expected_changes: BTreeMap<(NodeId, u64), i64> = BTreeMap::new();
         for (transfer_index, transfer) in self.transfers.iter().enumerate() {
             let account = FIRST_WITNESS_ACCOUNT + transfer_index as u64;
-            let witness = transfer.updates.iter().find(|u| u.account == account);
+            let witness = transfer
+                .updates
+                .iter()
+                .find(|update| update.account == account);
             let is_applied = witness.is_some_and(|witness| {
                 let audit = self.audits.get(&witness.node);
                 audit.is_some_and(|audit| audit.balance_changes.contains_key(&account))
             });
             for update in transfer.updates.iter().filter(|_| is_applied) {
-                *expected.entry((update.node, update.account)).or_default() += update.delta;
+                *expected_changes
+                    .entry((update.node, update.account))
+                    .or_default() += update.delta;
             }
         }
-        expected.retain(|_, change| *change != 0);
-        let actual: BTreeMap<(NodeId, u64), i64> = self
+        expected_changes.retain(|_, change| *change != 0);
+        let actual_changes: BTreeMap<(NodeId, u64), i64> = self
             .audits
             .iter()
             .flat_map(|(node, audit)| {
                 audit
                     .balance_changes
                     .iter()
-                    .map(|(a, change)| ((*node, *a), *change))
+                    .map(|(account, change)| ((*node, *account), *change))
             })
             .collect();
-        if expected == actual {
+        if expected_changes == actual_changes {
             return Ok(());
         }
-        let differs =
-            |(account, change): &(&(NodeId, u64), &i64)| expected.get(account) != Some(change);
-        let extra = actual.iter().find(differs);
-        let missing = expected
+        let differs = |(account, change): &(&(NodeId, u64), &i64)| {
+            expected_changes.get(account) != Some(change)
+        };
+        let unexpected_change = actual_changes.iter().find(differs);
+        let missing_change = expected_changes
             .iter()
-            .find(|(account, change)| actual.get(account) != Some(change));
-        let detail = format!("accounts hold {extra:?}, and should hold {missing:?}");
+            .find(|(account, change)| actual_changes.get(account) != Some(change));
+        let detail =
+            format!("accounts hold {unexpected_change:?}, and should hold {missing_change:?}");
         Err(violation("accounts", detail))
     }
 }
@@ -226,11 +243,11 @@ fn is_transient(reason: &[u8]) -> bool {
 
 impl Workload for Transfers {
     fn next(&mut self, client: u32, _now: Time, rng: &mut Chance) -> Bytes {
-        let transfer_index = match self.retries.remove(&client) {
+        let transfer_index = match self.transfers_to_retry.remove(&client) {
             Some(transfer_index) => transfer_index,
             None => self.new_transfer(rng),
         };
-        self.pending.insert(client, Some(transfer_index));
+        self.pending_transfers.insert(client, Some(transfer_index));
         let transfer = &mut self.transfers[transfer_index];
         transfer.outcome = ReportedOutcome::Unknown;
         encode(&Operation::Transfer {
@@ -241,7 +258,7 @@ impl Workload for Transfers {
     }
 
     fn answered(&mut self, client: u32, _now: Time, response: &Answer) {
-        let Some(Some(transfer_index)) = self.pending.remove(&client) else {
+        let Some(Some(transfer_index)) = self.pending_transfers.remove(&client) else {
             if let Some(Outcome::Holdings {
                 node,
                 changed,
@@ -249,12 +266,15 @@ impl Workload for Transfers {
                 locks,
             }) = decode_outcome(response)
             {
-                let changed = changed.iter().map(|u| (u.account, u.delta)).collect();
-                let prepared = prepared.len();
+                let balance_changes = changed
+                    .iter()
+                    .map(|update| (update.account, update.delta))
+                    .collect();
+                let prepared_count = prepared.len();
                 let audit = Audit {
-                    balance_changes: changed,
-                    prepared_count: prepared,
-                    locks,
+                    balance_changes,
+                    prepared_count,
+                    lock_count: locks,
                 };
                 self.audits.insert(node, audit);
             }
@@ -266,12 +286,12 @@ impl Workload for Transfers {
             (_, Some(Outcome::Aborted { reason, .. })) => {
                 transfer.outcome = ReportedOutcome::NotApplied;
                 if is_transient(&reason) {
-                    self.retries.insert(client, transfer_index);
+                    self.transfers_to_retry.insert(client, transfer_index);
                 }
             }
             (Answer::Refused(_), _) => {
                 transfer.outcome = ReportedOutcome::NotApplied;
-                self.retries.insert(client, transfer_index);
+                self.transfers_to_retry.insert(client, transfer_index);
             }
             _ => {}
         }
@@ -284,7 +304,7 @@ impl Workload for Transfers {
     }
 
     fn ask(&mut self, client: u32, _now: Time, _body: Bytes) {
-        self.pending.insert(client, None);
+        self.pending_transfers.insert(client, None);
     }
 
     /// An avoidable abort does not count as progress, and a node with in-doubt transactions is not
@@ -303,11 +323,11 @@ impl Workload for Transfers {
         if let Some((node, audit)) = self
             .audits
             .iter()
-            .find(|(_, audit)| audit.prepared_count > 0 || audit.locks > 0)
+            .find(|(_, audit)| audit.prepared_count > 0 || audit.lock_count > 0)
         {
             let detail = format!(
                 "node {node} holds {} locks and {} prepared transactions in the end",
-                audit.locks, audit.prepared_count
+                audit.lock_count, audit.prepared_count
             );
             return Err(violation("no_lock_without_transaction", detail));
         }
@@ -363,10 +383,10 @@ mod tests {
             boot: Boot(1),
             sequence: 1,
         };
-        for committed in commit_flags {
+        for is_committed in commit_flags {
             transfers.next(0, Time::ZERO, &mut rng);
             let reason = Bytes::from_static(refusal::FUNDS);
-            let outcome = match committed {
+            let outcome = match is_committed {
                 true => Outcome::Committed { transaction },
                 false => Outcome::Aborted {
                     transaction,
@@ -377,32 +397,37 @@ mod tests {
         }
         for (node, transfer_indexes) in applied_by_node {
             let node = NodeId(*node);
-            let mut changed: BTreeMap<u64, i64> = BTreeMap::new();
+            let mut change_by_account: BTreeMap<u64, i64> = BTreeMap::new();
             let applied_transfers = transfer_indexes
                 .iter()
                 .map(|index| &transfers.transfers[*index]);
             for update in applied_transfers
-                .flat_map(|t| &t.updates)
-                .filter(|u| u.node == node)
+                .flat_map(|transfer| &transfer.updates)
+                .filter(|update| update.node == node)
             {
-                *changed.entry(update.account).or_default() += update.delta;
+                *change_by_account.entry(update.account).or_default() += update.delta;
             }
-            let changes = changed.into_iter().filter(|(_, delta)| *delta != 0);
-            let changed = changes.map(|(account, delta)| Update {
+            let changes = change_by_account
+                .into_iter()
+                .filter(|(_, delta)| *delta != 0);
+            let updates = changes.map(|(account, delta)| Update {
                 node,
                 account,
                 delta,
             });
             let holdings = Outcome::Holdings {
                 node,
-                changed: changed.collect(),
+                changed: updates.collect(),
                 prepared: Vec::new(),
                 locks: 0,
             };
             transfers.ask(0, Time::ZERO, Bytes::new());
             transfers.answered(0, Time::ZERO, &Answer::Done(encode(&holdings)));
         }
-        transfers.judge().map(|_| ()).map_err(|v| v.property)
+        transfers
+            .judge()
+            .map(|_| ())
+            .map_err(|violation| violation.property)
     }
 
     #[test]

@@ -19,16 +19,20 @@ pub trait Workload {
     fn next(&mut self, client: u32, now: Time, rng: &mut Chance) -> Bytes;
 
     /// Records a response to `client`. An operation that timed out gets [`Answer::Unknown`].
+    #[doc(alias = "on_response")]
     fn answered(&mut self, client: u32, now: Time, response: &Answer);
 
     /// Operations that every core node must execute at the end, after all faults are healed. They
     /// read all data, to reveal any loss.
+    #[doc(alias = "closing_operations")]
     fn closing(&self) -> Vec<Bytes>;
 
     /// Records that `client` now sends the `closing` operation `body`.
+    #[doc(alias = "on_closing_operation")]
     fn ask(&mut self, client: u32, now: Time, body: Bytes);
 
     /// Whether this response counts as success once the core is healed. If not, the client retries.
+    #[doc(alias = "is_success")]
     fn is_done(&self, response: &Answer) -> bool {
         let _ = response;
         true
@@ -42,6 +46,7 @@ pub trait Workload {
     /// Every call must then be either a log command or a read. After faults have ended, a node
     /// violates the property `answers` if it ignores a call until the client gives up, while
     /// executing a later one. Default: false.
+    #[doc(alias = "allows_retries")]
     fn may_repeat(&self) -> bool {
         false
     }
@@ -51,6 +56,7 @@ pub trait Workload {
     ///
     /// # Errors
     /// The violated property.
+    #[doc(alias = "check_history")]
     fn judge(&self) -> Result<Vec<(&'static str, u64)>, Violation>;
 }
 
@@ -70,6 +76,7 @@ pub(super) fn permanent_rejection(refusal: Refusal) -> Violation {
 
 /// Key-value operations on a few keys. Every written value is unique.
 #[derive(Clone, Debug)]
+#[doc(alias = "KeyValueWorkload")]
 pub struct KeyValue {
     key_count: u64,
     /// Percentages of writes and of compare-and-sets; the rest are reads.
@@ -77,9 +84,9 @@ pub struct KeyValue {
     cas_percent: u64,
     value_counter: u64,
     /// The latest version of each key known to each client.
-    versions: BTreeMap<(u32, u64), Version>,
+    known_versions: BTreeMap<(u32, u64), Version>,
     /// Each client's operation in flight, as an index into the history.
-    pending: SortedMap<u32, usize>,
+    pending_entry_indexes: SortedMap<u32, usize>,
     history: Vec<Option<Entry>>,
 }
 
@@ -93,8 +100,8 @@ impl KeyValue {
             write_percent,
             cas_percent: rng.within(0..=90 - write_percent),
             value_counter: 0,
-            versions: BTreeMap::new(),
-            pending: SortedMap::new(),
+            known_versions: BTreeMap::new(),
+            pending_entry_indexes: SortedMap::new(),
             history: Vec::new(),
         }
     }
@@ -111,7 +118,8 @@ impl KeyValue {
 
     fn record_invocation(&mut self, client: u32, now: Time, operation: kv::Operation) -> Bytes {
         let body = kv::encode(&operation);
-        self.pending.insert(client, self.history.len());
+        self.pending_entry_indexes
+            .insert(client, self.history.len());
         self.history.push(Some(Entry {
             client,
             invoked: now,
@@ -133,14 +141,14 @@ impl Workload for KeyValue {
         let operation = if percentile < self.write_percent {
             kv::Operation::Put { key, value }
         } else if percentile < self.write_percent + self.cas_percent {
-            let expected = self
-                .versions
+            let expected_version = self
+                .known_versions
                 .get(&(client, key_number))
                 .copied()
                 .unwrap_or_default();
             kv::Operation::CompareAndSet {
                 key,
-                expected,
+                expected: expected_version,
                 value,
             }
         } else {
@@ -150,7 +158,7 @@ impl Workload for KeyValue {
     }
 
     fn answered(&mut self, client: u32, now: Time, response: &Answer) {
-        let Some(entry_index) = self.pending.remove(&client) else {
+        let Some(entry_index) = self.pending_entry_indexes.remove(&client) else {
             return;
         };
         match response {
@@ -174,7 +182,7 @@ impl Workload for KeyValue {
                     && let Some(key_digits) = core::str::from_utf8(&key[1..]).ok()
                     && let Ok(key_number) = key_digits.parse()
                 {
-                    self.versions.insert((client, key_number), version);
+                    self.known_versions.insert((client, key_number), version);
                 }
                 entry.outcome = outcome.ok();
             }

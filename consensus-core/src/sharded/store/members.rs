@@ -36,9 +36,9 @@ enum ChangeStage {
 
 #[derive(Debug)]
 struct PendingChange {
-    id: CallId,
+    call_id: CallId,
     change: MemberChange,
-    shards: SortedMap<NodeId, ChangeStage>,
+    stage_by_shard: SortedMap<NodeId, ChangeStage>,
     /// Replies to requests up to this ID predate the change, and may be stale.
     last_stale_request_id: u64,
     /// When the requests are resent.
@@ -51,7 +51,7 @@ pub(super) struct MembershipManager {
     /// This machine.
     node: NodeId,
     /// The memberships of the shards with a local replica.
-    local_groups: SortedMap<NodeId, Group>,
+    local_memberships: SortedMap<NodeId, Group>,
     pending_change: Option<PendingChange>,
 }
 
@@ -60,43 +60,56 @@ impl MembershipManager {
         Self {
             placement,
             node,
-            local_groups: SortedMap::new(),
+            local_memberships: SortedMap::new(),
             pending_change: None,
         }
     }
 
-    pub(super) fn group_of(&self, shard: NodeId) -> Option<&Group> {
-        self.local_groups.get(&shard)
+    pub(super) fn membership_of(&self, shard: NodeId) -> Option<&Group> {
+        self.local_memberships.get(&shard)
     }
 
     /// Records a local shard's membership. Once all are known, returns the combined membership,
     /// whose index is the sum of the shards' indexes. It is settled when the shards agree, and a
     /// machine is a voter if it votes in all of them.
-    pub(super) fn update_membership(&mut self, shard: NodeId, group: Group) -> Option<Group> {
-        self.local_groups.insert(shard, group);
-        if self.local_groups.len() < self.placement.shards_of(self.node).count() {
+    pub(super) fn update_membership(&mut self, shard: NodeId, membership: Group) -> Option<Group> {
+        self.local_memberships.insert(shard, membership);
+        if self.local_memberships.len() < self.placement.shards_of(self.node).count() {
             return None;
         }
-        let mut combined_group = Group {
-            index: Index(self.local_groups.values().map(|group| group.index.0).sum()),
-            is_settled: self.local_groups.values().all(|group| group.is_settled),
+        let mut combined_membership = Group {
+            index: Index(
+                self.local_memberships
+                    .values()
+                    .map(|membership| membership.index.0)
+                    .sum(),
+            ),
+            is_settled: self
+                .local_memberships
+                .values()
+                .all(|membership| membership.is_settled),
             ..Group::default()
         };
         for node in self.placement.machines.iter() {
             let shards = self.placement.shards_of(node);
-            let groups = shards.filter_map(|shard| self.group_of(shard));
-            let shard_views: Vec<_> = groups
-                .map(|group| (group.member(node), group.is_voter(node)))
+            let memberships = shards.filter_map(|shard| self.membership_of(shard));
+            let listings_and_roles: Vec<_> = memberships
+                .map(|membership| (membership.member(node), membership.is_voter(node)))
                 .collect();
-            combined_group.is_settled &= shard_views.iter().all(|view| *view == shard_views[0]);
-            let role_members = match shard_views.iter().all(|(_, is_voter)| *is_voter) {
-                true => &mut combined_group.members.voters,
-                false => &mut combined_group.members.learners,
+            combined_membership.is_settled &= listings_and_roles
+                .iter()
+                .all(|listing_and_role| *listing_and_role == listings_and_roles[0]);
+            let role_members = match listings_and_roles.iter().all(|(_, is_voter)| *is_voter) {
+                true => &mut combined_membership.members.voters,
+                false => &mut combined_membership.members.learners,
             };
-            let listings: Vec<_> = shard_views.iter().map(|(member, _)| *member).collect();
+            let listings: Vec<_> = listings_and_roles
+                .iter()
+                .map(|(member, _)| *member)
+                .collect();
             role_members.extend(merge_member(node, &listings));
         }
-        Some(combined_group)
+        Some(combined_membership)
     }
 
     /// Starts a change that concerns one machine. It is retried until it completes or is
@@ -104,7 +117,7 @@ impl MembershipManager {
     pub(super) fn start_change(
         &mut self,
         now: Time,
-        (id, changes): (CallId, Vec<MemberChange>),
+        (call_id, changes): (CallId, Vec<MemberChange>),
         gateway: &mut Gateway,
         out: &mut GatewayOutput<'_>,
     ) {
@@ -114,17 +127,17 @@ impl MembershipManager {
         let Some(change) = change else {
             return out
                 .responses
-                .push((id, Answer::Refused(Refusal::Impossible)));
+                .push((call_id, Answer::Refused(Refusal::Impossible)));
         };
         if self.pending_change.is_some() {
             return out
                 .responses
-                .push((id, Answer::Refused(Refusal::ChangePending)));
+                .push((call_id, Answer::Refused(Refusal::ChangePending)));
         }
         let shards = self.placement.shards_of(affected_node(&change));
         self.pending_change = Some(PendingChange {
-            id,
-            shards: shards.map(|shard| (shard, ChangeStage::Unread)).collect(),
+            call_id,
+            stage_by_shard: shards.map(|shard| (shard, ChangeStage::Unread)).collect(),
             change,
             last_stale_request_id: gateway.next_id(),
             resend_at: now,
@@ -152,13 +165,15 @@ impl MembershipManager {
         }
         pending_change.resend_at = now + RESEND_TIMEOUT;
         let has_read_all_shards = pending_change.has_read_all_shards();
-        for (shard, stage) in pending_change.shards.iter() {
+        for (shard, stage) in pending_change.stage_by_shard.iter() {
             let request = match *stage {
                 ChangeStage::Unread => ShardRequest::Members {},
-                ChangeStage::Pending(since) if has_read_all_shards => ShardRequest::Change {
-                    since,
-                    change: pending_change.change.clone(),
-                },
+                ChangeStage::Pending(expected_index) if has_read_all_shards => {
+                    ShardRequest::Change {
+                        since: expected_index,
+                        change: pending_change.change.clone(),
+                    }
+                }
                 ChangeStage::Pending(_) | ChangeStage::Applied(_) => continue,
             };
             out.requests.push(Request::Ask {
@@ -173,14 +188,14 @@ impl MembershipManager {
     pub(super) fn on_reply(
         &mut self,
         now: Time,
-        id: u64,
+        request_id: u64,
         body: &Bytes,
         out: &mut GatewayOutput<'_>,
     ) {
         let Some(pending_change) = self
             .pending_change
             .as_mut()
-            .filter(|change| id > change.last_stale_request_id)
+            .filter(|change| request_id > change.last_stale_request_id)
         else {
             return;
         };
@@ -192,10 +207,10 @@ impl MembershipManager {
         else {
             return;
         };
-        let Some(stage) = pending_change.shards.get_mut(&shard) else {
+        let Some(stage) = pending_change.stage_by_shard.get_mut(&shard) else {
             return;
         };
-        let group = Group {
+        let membership = Group {
             index,
             members,
             is_settled: true,
@@ -203,12 +218,12 @@ impl MembershipManager {
         *stage = match *stage {
             ChangeStage::Applied(_) => return,
             ChangeStage::Pending(pending_index) if index <= pending_index => return,
-            _ if group.reflects(&pending_change.change) => ChangeStage::Applied(index),
+            _ if membership.reflects(&pending_change.change) => ChangeStage::Applied(index),
             // Another change has intervened, and the operator may no longer want this one.
             ChangeStage::Pending(_) => return self.finish_change(Answer::Unknown, out),
             ChangeStage::Unread => {
                 let change = core::slice::from_ref(&pending_change.change);
-                if group.members.changed(change, |_| true).is_err() {
+                if membership.members.changed(change, |_| true).is_err() {
                     return self.finish_change(Answer::Refused(Refusal::Impossible), out);
                 }
                 // A machine that is listed without a disk ID recognizes its readmission only once
@@ -216,7 +231,7 @@ impl MembershipManager {
                 // earlier promotion in one shard would cut off the others. Only the machine
                 // itself knows when it is ready.
                 if let [MemberChange::Promote(node)] = *change
-                    && group
+                    && membership
                         .member(node)
                         .is_some_and(|member| member.disk == DiskId::default())
                 {
@@ -225,9 +240,9 @@ impl MembershipManager {
                             .finish_change(Answer::Refused(Refusal::NotLeader(Some(node))), out);
                     }
                     if self
-                        .local_groups
+                        .local_memberships
                         .get(&shard)
-                        .is_none_or(|local_group| local_group.index < index)
+                        .is_none_or(|local_membership| local_membership.index < index)
                     {
                         return;
                     }
@@ -243,26 +258,26 @@ impl MembershipManager {
     fn finish_change(&mut self, response: Answer, out: &mut GatewayOutput<'_>) {
         let change = self.pending_change.take();
         out.responses
-            .extend(change.map(|change| (change.id, response)));
+            .extend(change.map(|change| (change.call_id, response)));
     }
 
     /// Cancels the change because the operator no longer waits. Some shards may have applied it.
-    pub(super) fn abandon(&mut self, id: CallId) {
+    pub(super) fn abandon(&mut self, call_id: CallId) {
         self.pending_change
-            .take_if(|pending_change| pending_change.id == id);
+            .take_if(|pending_change| pending_change.call_id == call_id);
     }
 }
 
 impl PendingChange {
     fn has_read_all_shards(&self) -> bool {
-        self.shards
+        self.stage_by_shard
             .values()
             .all(|stage| *stage != ChangeStage::Unread)
     }
 
     /// The sum of the shards' membership indexes, once all reflect the change.
     fn completed_index(&self) -> Option<Index> {
-        let indexes = self.shards.values().map(|stage| match stage {
+        let indexes = self.stage_by_shard.values().map(|stage| match stage {
             ChangeStage::Applied(index) => Some(index.0),
             ChangeStage::Unread | ChangeStage::Pending(_) => None,
         });
@@ -279,14 +294,14 @@ fn merge_member(node: NodeId, listings: &[Option<&Member>]) -> Option<Member> {
         return None;
     }
     // The log records neither disk ID nor address for initial members.
-    let disks = || {
+    let known_disks = || {
         members()
             .map(|member| member.disk)
             .filter(|disk| *disk != DiskId::default())
     };
-    let disk = match disks().next() {
-        Some(disk) if disks().any(|other| other != disk) => AMBIGUOUS_DISK,
-        Some(disk) if disks().count() == listings.len() => disk,
+    let disk = match known_disks().next() {
+        Some(disk) if known_disks().any(|other| other != disk) => AMBIGUOUS_DISK,
+        Some(disk) if known_disks().count() == listings.len() => disk,
         _ => DiskId::default(),
     };
     let context = members()

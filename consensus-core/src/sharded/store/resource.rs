@@ -120,7 +120,7 @@ pub(super) fn decode<T: Field>(bytes: Bytes) -> Result<T, DecodeError> {
 struct LockedRead {
     owner: Transaction,
     items: BTreeMap<Bytes, Item>,
-    bytes: usize,
+    value_bytes: usize,
 }
 
 /// The keys of one shard, with their locks.
@@ -136,11 +136,11 @@ pub struct Store {
     in_flight: BTreeMap<Transaction, Work>,
     locks: Locks,
     /// Transactions committed since the last checkpoint. A duplicate commit must have no effect.
-    applied: SequenceSet<Transaction>,
+    applied_transactions: SequenceSet<Transaction>,
     /// Transactions committed between the last two checkpoints. A duplicate commit may have been in
     /// flight during the last one.
-    previously_applied: SequenceSet<Transaction>,
-    checkpoint_every: usize,
+    previous_applied_transactions: SequenceSet<Transaction>,
+    commits_per_checkpoint: usize,
     /// Maximum size of one value, so that it fits a message together with its version.
     value_bytes_max: usize,
     /// The bytes of log that commits have taken since the last checkpoint, and its size.
@@ -211,9 +211,9 @@ impl Store {
             in_flight: BTreeMap::new(),
             // Only the leader runs the policy. The log holds the resulting locks and writes.
             locks: Locks::new(limits.policy),
-            applied: SequenceSet::default(),
-            previously_applied: SequenceSet::default(),
-            checkpoint_every: limits.checkpoint_every,
+            applied_transactions: SequenceSet::default(),
+            previous_applied_transactions: SequenceSet::default(),
+            commits_per_checkpoint: limits.checkpoint_every,
             value_bytes_max: limits.read_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES),
             bytes_since_checkpoint: 0,
             last_checkpoint_bytes: 0,
@@ -325,16 +325,20 @@ impl Store {
         });
         let items: BTreeMap<_, _> = items.collect();
         let values = items.values().filter_map(|item| item.value.as_ref());
-        let bytes = values.map(Bytes::len).sum();
+        let value_bytes = values.map(Bytes::len).sum();
         let owner = transaction;
         self.locked_reads.push_back(LockedRead {
             owner,
             items,
-            bytes,
+            value_bytes,
         });
         let exceeds_limits = |locked_reads: &VecDeque<LockedRead>| {
             locked_reads.len() > LOCKED_READS_MAX
-                || locked_reads.iter().map(|read| read.bytes).sum::<usize>() > LOCKED_READ_BYTES_MAX
+                || locked_reads
+                    .iter()
+                    .map(|read| read.value_bytes)
+                    .sum::<usize>()
+                    > LOCKED_READ_BYTES_MAX
         };
         while exceeds_limits(&self.locked_reads) {
             self.locked_reads.pop_front();
@@ -357,12 +361,14 @@ impl Store {
         client: ClientId,
         (sequence, (owner, rejection)): (Sequence, CallResult),
     ) {
-        let call = (sequence, (owner, rejection.as_ref().map(kept)));
+        let call_and_result = (sequence, (owner, rejection.as_ref().map(kept)));
         let position = self
             .eviction_order
             .last_key_value()
             .map_or(0, |(last_position, _)| last_position + 1);
-        if let Some((previous_position, _)) = self.last_calls.insert(client, (position, call)) {
+        if let Some((previous_position, _)) =
+            self.last_calls.insert(client, (position, call_and_result))
+        {
             self.eviction_order.remove(&previous_position);
         }
         self.eviction_order.insert(position, client);
@@ -415,10 +421,12 @@ impl Store {
                 }
             };
             write_bytes = write_bytes + entry_bytes(&value) - replaced_bytes;
-            let bytes_max = self.value_bytes_max;
+            let value_bytes_max = self.value_bytes_max;
             // A scan returns the key too.
-            let is_too_large = value.as_ref().is_some_and(|value| value.len() > bytes_max)
-                || entry_bytes(&value) > bytes_max + bytes_max / 8;
+            let is_too_large = value
+                .as_ref()
+                .is_some_and(|value| value.len() > value_bytes_max)
+                || entry_bytes(&value) > value_bytes_max + value_bytes_max / 8;
             if is_too_large || write_bytes > WRITE_BYTES_MAX {
                 return Err(refusal::TOO_LARGE);
             }
@@ -540,8 +548,8 @@ impl Resource for Store {
             false => usize::MAX,
         };
         if let Ok(redo) = decode::<Redo>(redo)
-            && !self.previously_applied.contains(&transaction)
-            && self.applied.insert(transaction)
+            && !self.previous_applied_transactions.contains(&transaction)
+            && self.applied_transactions.insert(transaction)
         {
             let version = Some(transaction);
             self.bytes_since_checkpoint += COMMIT_BYTES;

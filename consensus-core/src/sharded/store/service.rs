@@ -31,6 +31,7 @@ pub struct Limits {
     /// least 1. Default: 4,096. From a state of 1 MiB on, a checkpoint also waits until it makes
     /// 1.5 times its size of log obsolete (at most 64 MiB or its own size, whichever is larger). The
     /// shards' first such checkpoints are staggered.
+    #[doc(alias = "commits_per_checkpoint")]
     pub checkpoint_every: usize,
     /// How long a machine retries a client's call. Default: 10 s, enough for many elections. A
     /// [cut](super::Operation::Cut) holds a shard for at most half of this time.
@@ -73,7 +74,7 @@ pub struct StoreService {
     gateway: Gateway,
     hosted_shards: SortedMap<NodeId, HostedShard>,
     /// `None` if the placement of the shards is unknown.
-    manager: Option<MembershipManager>,
+    membership_manager: Option<MembershipManager>,
     /// The operator's pending request to transfer leadership of all shards hosted here.
     pending_transfer: Option<CallId>,
     /// Set once a shard has failed to restore its checkpoint.
@@ -92,7 +93,7 @@ impl StoreService {
             limits,
             gateway: Gateway::new(shard_count, limits, boot),
             hosted_shards: SortedMap::new(),
-            manager: None,
+            membership_manager: None,
             pending_transfer: None,
             failure: None,
             #[cfg(feature = "faults")]
@@ -105,7 +106,8 @@ impl StoreService {
         placement: Option<Placement>,
         node: NodeId,
     ) -> Self {
-        self.manager = placement.map(|placement| MembershipManager::new(placement, node));
+        self.membership_manager =
+            placement.map(|placement| MembershipManager::new(placement, node));
         self
     }
 
@@ -168,9 +170,9 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                         requests,
                     );
                     hosted_shard.members = self
-                        .manager
+                        .membership_manager
                         .as_ref()
-                        .and_then(|manager| manager.group_of(shard).cloned());
+                        .and_then(|manager| manager.membership_of(shard).cloned());
                     #[cfg(feature = "faults")]
                     let hosted_shard = hosted_shard.with_fault(self.fault);
                     self.hosted_shards.insert(shard, hosted_shard);
@@ -184,7 +186,7 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                 if let Some(hosted_shard) = self.hosted_shards.get_mut(&shard) {
                     hosted_shard.members = Some((*group).clone());
                 }
-                if let Some(manager) = &mut self.manager {
+                if let Some(manager) = &mut self.membership_manager {
                     out.group = manager.update_membership(shard, *group).map(Box::new);
                 }
             }
@@ -219,17 +221,17 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                 }
             }
             Event::Answered { id, body } => {
-                if let (Some(manager), Some(body)) = (&mut self.manager, &body) {
+                if let (Some(manager), Some(body)) = (&mut self.membership_manager, &body) {
                     manager.on_reply(now, id, body, &mut borrow_outbox(out));
                 }
                 self.gateway
                     .on_reply(now, id, body, &mut borrow_outbox(out));
             }
             Event::HandedOver { leader } => {
-                if let Some(id) = self.pending_transfer.take() {
+                if let Some(call_id) = self.pending_transfer.take() {
                     let failure_response = Answer::Refused(Refusal::TransferFailed);
                     let success_response = |leader| Answer::Done(Manage::encode_leader(leader));
-                    out.answer(id, leader.map_or(failure_response, success_response));
+                    out.answer(call_id, leader.map_or(failure_response, success_response));
                 }
             }
         }
@@ -247,7 +249,7 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                 return out.requests.push(Request::HandOver);
             }
             Manage::Transfer(Some(_)) => Refusal::Unmanaged,
-            Manage::Change(changes) => match &mut self.manager {
+            Manage::Change(changes) => match &mut self.membership_manager {
                 Some(manager) => {
                     return manager.start_change(
                         now,
@@ -286,7 +288,10 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
     }
 
     fn next_wake(&self) -> Option<Time> {
-        let change_resend_at = self.manager.as_ref().and_then(MembershipManager::next_wake);
+        let change_resend_at = self
+            .membership_manager
+            .as_ref()
+            .and_then(MembershipManager::next_wake);
         let checkpoint_times = self
             .hosted_shards
             .values()
@@ -307,14 +312,14 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
             }
         }
         self.gateway.wake(now, &mut borrow_outbox(out));
-        if let Some(manager) = &mut self.manager {
+        if let Some(manager) = &mut self.membership_manager {
             manager.wake(now, &mut self.gateway, &mut borrow_outbox(out));
         }
     }
 
     fn abandon(&mut self, _: Time, id: CallId, _: &mut Outbox<P>) {
         self.gateway.abandon(id);
-        if let Some(manager) = &mut self.manager {
+        if let Some(manager) = &mut self.membership_manager {
             manager.abandon(id);
         }
         self.pending_transfer.take_if(|call_id| *call_id == id);

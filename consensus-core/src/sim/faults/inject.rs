@@ -19,7 +19,7 @@ pub(super) struct Outage {
     pub(super) kind: FaultKind,
     pub(super) node_index: usize,
     pub(super) keep: Option<Keep>,
-    pub(super) duration: u64,
+    pub(super) duration_nanos: u64,
 }
 
 impl Faults {
@@ -51,7 +51,7 @@ impl Faults {
                         kind,
                         node_index,
                         keep: None,
-                        duration: duration_nanos,
+                        duration_nanos,
                     },
                     rng,
                 )?;
@@ -65,7 +65,7 @@ impl Faults {
                             kind,
                             node_index,
                             keep: None,
-                            duration: duration_nanos,
+                            duration_nanos,
                         },
                         rng,
                     )?;
@@ -138,12 +138,12 @@ impl Faults {
                 return;
             }
             FaultKind::Rot | FaultKind::Misdirect | FaultKind::Wipe
-                if self.damage_budget > 0
+                if self.damageable_disk_count > 0
                     && node.disk.damage.is_none()
                     && node.disk.retained_count() > 0 =>
             {
                 // The storage layer rejects such a disk, so the node never restarts.
-                self.damage_budget -= 1;
+                self.damageable_disk_count -= 1;
                 node.disk.damage = Some(kind);
                 world.crash(node_index, None);
                 None
@@ -152,8 +152,8 @@ impl Faults {
                 node.disk.is_full = true;
                 Some(Repair::FreeSpace(node_index))
             }
-            FaultKind::Slowdisk if node.disk.extra_latency == 0 => {
-                node.disk.extra_latency = rng.within(NANOS_PER_MS..=200 * NANOS_PER_MS);
+            FaultKind::Slowdisk if node.disk.extra_latency_nanos == 0 => {
+                node.disk.extra_latency_nanos = rng.within(NANOS_PER_MS..=200 * NANOS_PER_MS);
                 Some(Repair::ResetDiskLatency(node_index))
             }
             _ => return,
@@ -181,30 +181,30 @@ impl Faults {
                 } else {
                     None
                 };
-                let upper_bound = if config.only.is_some() {
+                let drop_ppm_max = if config.only.is_some() {
                     1_000_000
                 } else {
                     300_000
                 };
-                config.drop = Rate(rng.within(10_000..=upper_bound) as u32);
+                config.drop = Rate(rng.within(10_000..=drop_ppm_max) as u32);
             }
             FaultKind::Dup => {
                 config.dup = Rate(rng.within(10_000..=500_000) as u32);
                 // A duplicate usually arrives soon, but sometimes long after its term or ballot has
                 // ended.
-                let upper_bound = if rng.one_in(1, 3) { 5_000 } else { 20 };
-                config.echo = rng.within(NANOS_PER_MS..=upper_bound * NANOS_PER_MS);
+                let echo_delay_max_ms = if rng.one_in(1, 3) { 5_000 } else { 20 };
+                config.echo = rng.within(NANOS_PER_MS..=echo_delay_max_ms * NANOS_PER_MS);
             }
             FaultKind::Reorder => config.reorder = Rate(rng.within(10_000..=500_000) as u32),
             _ => {
                 config.slower = rng.within(2..=30);
-                if let (Some(a), Some(b)) = (
+                if let (Some(from), Some(to)) = (
                     world.members.position(NodeId(1)),
                     rng.pick(&(0..world.nodes.len()).collect::<Vec<_>>()),
-                ) && a != b
+                ) && from != to
                 {
                     let clogged_until = world.now + duration_nanos;
-                    world.network.clog(a, b, clogged_until);
+                    world.network.clog(from, to, clogged_until);
                 }
             }
         }
@@ -234,8 +234,8 @@ impl Faults {
             return;
         }
         // Count the fault only if it closes an open link between running nodes.
-        let has_effect = |(a, b): &(usize, usize)| {
-            world.network.is_open(*a, *b) && world.nodes[*a].is_up && world.nodes[*b].is_up
+        let has_effect = |(from, to): &(usize, usize)| {
+            world.network.is_open(*from, *to) && world.nodes[*from].is_up && world.nodes[*to].is_up
         };
         if links.iter().any(has_effect) {
             self.count_fault(kind);
@@ -247,7 +247,7 @@ impl Faults {
             let name_of = |node_index: &usize| node_name(*node_index);
             let links: Vec<_> = links
                 .iter()
-                .map(|(a, b)| format!("{}→{}", name_of(a), name_of(b)))
+                .map(|(from, to)| format!("{}→{}", name_of(from), name_of(to)))
                 .collect();
             fault_event(format!("{kind} closes {}", links.join(" ")))
         });
@@ -266,7 +266,7 @@ impl Faults {
             kind,
             node_index,
             keep,
-            duration,
+            duration_nanos,
         } = outage;
         if !world.crash(node_index, keep) {
             return Ok(());
@@ -274,13 +274,13 @@ impl Faults {
         if !matches!(kind, FaultKind::Torn | FaultKind::Lost) {
             self.count_fault(kind);
         }
-        self.schedule_repair(world, duration, Repair::Restart(node_index));
+        self.schedule_repair(world, duration_nanos, Repair::Restart(node_index));
         // Notify a random subset of the peers.
-        let lost_node = world.nodes[node_index].id;
+        let crashed_node = world.nodes[node_index].id;
         for peer_index in 0..world.nodes.len() {
             if peer_index != node_index && rng.one_in(1, 2) && world.nodes[peer_index].is_running()
             {
-                world.report_unreachable(peer_index, lost_node)?;
+                world.report_unreachable(peer_index, crashed_node)?;
             }
         }
         Ok(())
@@ -311,7 +311,8 @@ fn links_to_close(
     }
     // `isolate` separates one node, or a part of the cluster, from the rest.
     let isolated_count = 1 + rng.below(node_count as u64 / 2) as usize;
-    let is_isolated = |node: usize| (node + node_count - node_index) % node_count < isolated_count;
+    let is_isolated =
+        |other_index: usize| (other_index + node_count - node_index) % node_count < isolated_count;
     all_links(node_count)
         .filter(|(from, to)| match kind {
             FaultKind::Isolate => is_isolated(*from) != is_isolated(*to),
@@ -325,8 +326,8 @@ fn links_to_close(
 
 fn all_links(node_count: usize) -> impl Iterator<Item = (usize, usize)> {
     (0..node_count)
-        .flat_map(move |a| (0..node_count).map(move |b| (a, b)))
-        .filter(|(a, b)| a != b)
+        .flat_map(move |from| (0..node_count).map(move |to| (from, to)))
+        .filter(|(from, to)| from != to)
 }
 
 /// Picks the leader half of the time, and otherwise a random node.
@@ -340,17 +341,17 @@ fn pick_target(world: &dyn AnyWorld, rng: &mut Chance) -> usize {
 
 /// The node that most running nodes consider the leader.
 pub(crate) fn presumed_leader(world: &dyn AnyWorld) -> Option<usize> {
-    let mut votes = vec![0; world.nodes.len()];
-    for node in 0..world.nodes.len() {
-        if let Some(leader) = world.leader_at(node)
-            && let Some(node_index) = world.members.position(leader)
+    let mut supporter_counts = vec![0; world.nodes.len()];
+    for observer_index in 0..world.nodes.len() {
+        if let Some(leader) = world.leader_at(observer_index)
+            && let Some(leader_index) = world.members.position(leader)
         {
-            votes[node_index] += 1;
+            supporter_counts[leader_index] += 1;
         }
     }
-    (0..votes.len())
-        .max_by_key(|node_index| votes[*node_index])
-        .filter(|node_index| votes[*node_index] > 0)
+    (0..supporter_counts.len())
+        .max_by_key(|node_index| supporter_counts[*node_index])
+        .filter(|node_index| supporter_counts[*node_index] > 0)
 }
 
 #[cfg(test)]

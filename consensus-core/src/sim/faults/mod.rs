@@ -24,6 +24,7 @@ use alloc::{collections::BTreeMap, vec::Vec};
 use core::time::Duration;
 
 /// The kinds that the simulator can inject. The other kinds need real sockets.
+#[doc(alias = "FAULT_KINDS")]
 pub const KINDS: &[FaultKind] = &[
     FaultKind::Drop,
     FaultKind::Dup,
@@ -56,11 +57,11 @@ const NANOS_PER_MS: u64 = 1_000_000;
 struct FaultSource {
     kind: FaultKind,
     /// Mean time until the first injection.
-    mean_initial_delay: u64,
+    mean_initial_delay_nanos: u64,
     /// Mean time between injections.
-    mean_interval: u64,
+    mean_interval_nanos: u64,
     /// Mean time until a fault heals.
-    mean_duration: u64,
+    mean_duration_nanos: u64,
     rng: Chance,
 }
 
@@ -80,7 +81,7 @@ pub(crate) struct Faults {
     sources: Vec<FaultSource>,
     repairs: Vec<Option<Repair>>,
     /// The number of disks that may still be damaged permanently.
-    damage_budget: usize,
+    damageable_disk_count: usize,
     /// No fault is injected or healed any more.
     is_frozen: bool,
     /// Nodes that will crash once they have unsynced records, with the fault and its duration.
@@ -105,7 +106,7 @@ pub(crate) enum Callback {
 impl Callback {
     pub(crate) fn encode(self) -> u64 {
         let (tag, payload) = match self {
-            Self::Inject(source) => (1u64, u64::from(source)),
+            Self::Inject(source_index) => (1u64, u64::from(source_index)),
             Self::Heal(repair_index) => (2, u64::from(repair_index)),
             Self::Client(client) => (3, u64::from(client)),
             Self::Timeout(client, call) => (4, u64::from(client) << 32 | u64::from(call)),
@@ -129,7 +130,7 @@ impl Callback {
 }
 
 impl Faults {
-    pub(crate) fn draw(seed: u64, kinds: &[FaultKind], damage_budget: usize) -> Self {
+    pub(crate) fn draw(seed: u64, kinds: &[FaultKind], damageable_disk_count: usize) -> Self {
         let mut shape_rng = Chance::new(seed, purpose::FAULT);
         let severity = shape_rng.below(10);
         let mut sources = Vec::new();
@@ -145,9 +146,9 @@ impl Faults {
             if is_enabled && kinds.contains(&kind) {
                 sources.push(FaultSource {
                     kind,
-                    mean_initial_delay: interval_nanos,
-                    mean_interval: interval_nanos,
-                    mean_duration: duration_nanos,
+                    mean_initial_delay_nanos: interval_nanos,
+                    mean_interval_nanos: interval_nanos,
+                    mean_duration_nanos: duration_nanos,
                     rng,
                 });
             }
@@ -155,7 +156,7 @@ impl Faults {
         Self {
             sources,
             repairs: Vec::new(),
-            damage_budget,
+            damageable_disk_count,
             is_frozen: false,
             armed_crashes: Vec::new(),
             restart_rng: shape_rng,
@@ -167,12 +168,16 @@ impl Faults {
     /// Makes faults of `kinds` begin early and last longer than `duration_min`, with as much time
     /// between them.
     pub(crate) fn prolong(&mut self, kinds: &[FaultKind], duration_min: Duration) {
-        let nanos = u64::try_from(duration_min.as_nanos()).unwrap_or(u64::MAX);
+        let duration_min_nanos = u64::try_from(duration_min.as_nanos()).unwrap_or(u64::MAX);
         for source in &mut self.sources {
             if kinds.contains(&source.kind) {
-                source.mean_initial_delay /= 8;
-                source.mean_interval = source.mean_interval.saturating_add(nanos);
-                source.mean_duration = source.mean_duration.saturating_add(nanos);
+                source.mean_initial_delay_nanos /= 8;
+                source.mean_interval_nanos = source
+                    .mean_interval_nanos
+                    .saturating_add(duration_min_nanos);
+                source.mean_duration_nanos = source
+                    .mean_duration_nanos
+                    .saturating_add(duration_min_nanos);
                 self.min_linger = duration_min;
             }
         }
@@ -188,8 +193,9 @@ impl Faults {
 
     pub(crate) fn schedule_first_faults(&mut self, world: &mut dyn AnyWorld) {
         for (i, source) in self.sources.iter_mut().enumerate() {
-            let due_at =
-                Time::from_nanos(world.now + source.rng.exponential(source.mean_initial_delay));
+            let due_at = Time::from_nanos(
+                world.now + source.rng.exponential(source.mean_initial_delay_nanos),
+            );
             world.call_at(due_at, Callback::Inject(i as u32).encode());
         }
     }
@@ -220,10 +226,12 @@ impl Faults {
             return Ok(());
         };
         let (kind, mut rng) = (source.kind, source.rng.clone());
-        let next_at =
-            Time::from_nanos(world.now + NANOS_PER_MS + rng.exponential(source.mean_interval));
+        let next_at = Time::from_nanos(
+            world.now + NANOS_PER_MS + rng.exponential(source.mean_interval_nanos),
+        );
         // A minimum, so that a fault lasts long enough to matter.
-        let duration_nanos = source.mean_duration / 4 + rng.exponential(source.mean_duration);
+        let duration_nanos =
+            source.mean_duration_nanos / 4 + rng.exponential(source.mean_duration_nanos);
         world.call_at(next_at, Callback::Inject(source_index).encode());
         let result = self.inject_fault(world, kind, duration_nanos, &mut rng);
         self.sources[source_index as usize].rng = rng;
@@ -265,7 +273,7 @@ impl Faults {
             kind,
             node_index,
             keep: Some(keep),
-            duration: duration_nanos,
+            duration_nanos,
         };
         let result = self.kill(world, outage, &mut rng);
         self.restart_rng = rng;
@@ -287,7 +295,7 @@ impl Faults {
             kind: FaultKind::Kill,
             node_index,
             keep: None,
-            duration: rng.within(NANOS_PER_MS..=5 * NANOS_PER_MS),
+            duration_nanos: rng.within(NANOS_PER_MS..=5 * NANOS_PER_MS),
         };
         let result = self.kill(world, outage, &mut rng);
         self.restart_rng = rng;
@@ -376,7 +384,9 @@ impl Faults {
                 });
                 world.clear_disk_full(node_index);
             }
-            Repair::ResetDiskLatency(node_index) => world.nodes[node_index].disk.extra_latency = 0,
+            Repair::ResetDiskLatency(node_index) => {
+                world.nodes[node_index].disk.extra_latency_nanos = 0
+            }
         }
         Ok(())
     }
@@ -393,7 +403,7 @@ impl Faults {
         for &node_index in core_nodes {
             let node = &mut world.nodes[node_index];
             node.processing_delay = 0;
-            node.disk.extra_latency = 0;
+            node.disk.extra_latency_nanos = 0;
             node.disk.fails_next_sync = false;
             world.set_clock_rate(node_index, Clock::NORMAL_RATE);
             world.clear_disk_full(node_index);

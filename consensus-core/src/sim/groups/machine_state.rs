@@ -15,7 +15,7 @@ pub(super) struct MachineState {
     processing_delay: u64,
     clock_rate: u64,
     is_disk_full: bool,
-    extra_sync_latency: u64,
+    extra_sync_latency_nanos: u64,
     damage: Option<FaultKind>,
 }
 
@@ -29,7 +29,7 @@ impl MachineState {
             processing_delay: node.processing_delay,
             clock_rate: node.clock.rate(),
             is_disk_full: node.disk.is_full,
-            extra_sync_latency: node.disk.extra_latency,
+            extra_sync_latency_nanos: node.disk.extra_latency_nanos,
             damage: node.disk.damage,
         }
     }
@@ -44,17 +44,17 @@ impl MachineState {
     ) -> Result<(), Violation> {
         let node = &mut world.nodes[node_index];
         let previous_state = Self::from_node(node);
-        (node.processing_delay, node.disk.extra_latency) =
-            (self.processing_delay, self.extra_sync_latency);
+        (node.processing_delay, node.disk.extra_latency_nanos) =
+            (self.processing_delay, self.extra_sync_latency_nanos);
         node.pause_depth = node.pause_depth.max(self.pause_depth);
         (node.disk.damage, node.is_held_down) = (self.damage, self.is_held_down);
         node.disk.is_full |= self.is_disk_full;
         let newly_synced_count = synced_lsn.0.saturating_sub(node.disk.synced_lsn().0);
         if !self.is_up {
             // The group in which the crash began has counted it.
-            let saved_losses = world.loss_counts;
+            let saved_loss_counts = world.loss_counts;
             world.crash(node_index, Some(Keep::Torn(newly_synced_count)));
-            world.loss_counts = saved_losses;
+            world.loss_counts = saved_loss_counts;
         } else if !previous_state.is_up {
             world.start(node_index)?;
         } else if newly_synced_count > 0 {

@@ -15,7 +15,7 @@ use super::{
     phases::{MachineRequest, Phase, PhaseRunner, choose_core},
     run::{
         Outcome, Settings, configuration_failure, describe_config, draw_clients, draw_faults,
-        draw_node_count, draw_world, first_nodes, set_up, violation_from_panic,
+        draw_node_count, draw_world, numbered_members, set_up, violation_from_panic,
     },
     subject::{Subject, WorldPlan},
     trace::{TraceEvent, What},
@@ -38,11 +38,11 @@ pub(super) fn run_hosts(
     operator_config: Option<&OperatorConfig>,
 ) -> (Outcome, Operated) {
     let (mut shape_rng, contract) = (Chance::new(seed, purpose::SHAPE), subject.contract());
-    let default_count = draw_node_count(&mut shape_rng, settings);
-    let (initial_count, node_count) = operator_config
-        .map_or((default_count, default_count), |operator_config| {
-            operator_config.draw_nodes(seed, settings, contract, default_count)
-        });
+    let default_node_count = draw_node_count(&mut shape_rng, settings);
+    let (initial_node_count, node_count) = operator_config.map_or(
+        (default_node_count, default_node_count),
+        |operator_config| operator_config.draw_nodes(seed, settings, contract, default_node_count),
+    );
     let mut outcome = Outcome {
         seed,
         nodes: node_count,
@@ -54,8 +54,8 @@ pub(super) fn run_hosts(
             &"a run needs at least one group, and groups must be replicated logs",
         );
     }
-    let (initial_members, members) = match first_nodes(initial_count)
-        .and_then(|initial_members| Ok((initial_members, first_nodes(node_count)?)))
+    let (initial_members, members) = match numbered_members(initial_node_count)
+        .and_then(|initial_members| Ok((initial_members, numbered_members(node_count)?)))
     {
         Ok(member_sets) => member_sets,
         Err(e) => return configuration_failure(outcome, &e),
@@ -65,13 +65,18 @@ pub(super) fn run_hosts(
     // Only the operators know which disks their groups can afford to lose.
     let nodes_needed =
         operator_config.map_or_else(|| subject.nodes_needed(&members), |_| node_count);
-    let damage_budget = members.count().saturating_sub(nodes_needed);
-    let faults = draw_faults(seed, settings, drawn_config.excluded_faults, damage_budget);
-    outcome.drawn = describe_config(&drawn_config.options, &world_config, &faults);
+    let damageable_disk_count = members.count().saturating_sub(nodes_needed);
+    let faults = draw_faults(
+        seed,
+        settings,
+        drawn_config.excluded_faults,
+        damageable_disk_count,
+    );
+    outcome.drawn = describe_config(&drawn_config.options_text, &world_config, &faults);
     let mut rng = Chance::new(seed, purpose::GROUPS);
     // Quiescence needs liveness probes, whose timeout comes from the algorithm.
     let quiesce_after = drawn_config.timeouts.as_ref().map(|_| rng.below(4) as u8);
-    let mut group_runs = Vec::new();
+    let mut group_runners = Vec::new();
     for group in 0..group_count {
         let group_seed = rng.bits();
         let plan = WorldPlan {
@@ -103,23 +108,23 @@ pub(super) fn run_hosts(
             operator_config.slow_down_clients(group_seed, &mut clients);
         }
         // Let some groups quiesce between operations while others keep the disk busy.
-        clients.think_time <<= rng.below(4);
+        clients.think_time_nanos <<= rng.below(4);
         let no_faults = Faults::draw(seed, &[], 0);
         let mut runner = PhaseRunner::new(world, no_faults, workload, clients, nodes_needed);
         runner.operator = operator;
-        group_runs.push(runner);
+        group_runners.push(runner);
     }
-    let mut hosts = Hosts::new(group_runs, faults, rng);
+    let mut hosts = Hosts::new(group_runners, faults, rng);
     let run_all = || hosts.run_all(seed, settings, &mut outcome);
     let result = catch_unwind(AssertUnwindSafe(run_all));
-    let violation = result.unwrap_or_else(|panic| Err(violation_from_panic(panic)));
+    let run_result = result.unwrap_or_else(|panic| Err(violation_from_panic(panic)));
     let mut operator_counts = Operated::default();
     let operators = hosts
         .groups
         .iter()
-        .filter_map(|group| group.operator.as_ref());
+        .filter_map(|runner| runner.operator.as_ref());
     operators.for_each(|operator| operator_counts.add(&operator.counts));
-    (hosts.finish(violation.err(), outcome), operator_counts)
+    (hosts.finish(run_result.err(), outcome), operator_counts)
 }
 
 /// The machines, and the groups on them.
@@ -180,15 +185,15 @@ impl<'a> Hosts<'a> {
         self.faults
             .schedule_first_faults(&mut *self.groups[0].world);
         self.run_until(Phase::Lingering)?;
-        let first_group = &self.groups[0];
+        let first_runner = &self.groups[0];
         let has_quorums = |core_nodes: &[usize]| {
             self.groups
                 .iter()
-                .all(|group| group.has_quorums(core_nodes))
+                .all(|runner| runner.has_quorums(core_nodes))
         };
-        let core_nodes = match first_group.operator {
-            Some(_) => choose_core(seed, first_group.intact_nodes(), &has_quorums),
-            None => first_group.draw_core(seed),
+        let core_nodes = match first_runner.operator {
+            Some(_) => choose_core(seed, first_runner.intact_nodes(), &has_quorums),
+            None => first_runner.draw_core(seed),
         };
         self.heal(&core_nodes, &mut |runner| {
             runner.begin_liveness(core_nodes.clone(), settings)
@@ -203,11 +208,11 @@ impl<'a> Hosts<'a> {
         Ok(())
     }
 
-    /// Calls `heal` for every group, after which only the machines of `core_nodes` have to work.
+    /// Calls `heal_group` for every group, after which only the machines of `core_nodes` have to work.
     fn heal(
         &mut self,
         core_nodes: &[usize],
-        heal: &mut dyn FnMut(&mut PhaseRunner<'a>) -> Result<(), Violation>,
+        heal_group: &mut dyn FnMut(&mut PhaseRunner<'a>) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
         // The other machines go down in all groups together, with one prefix of the shared log.
         let has_operator = self.groups[0].operator.is_some();
@@ -216,7 +221,7 @@ impl<'a> Hosts<'a> {
         {
             self.hold_down(0, node_index)?;
         }
-        (0..self.groups.len()).try_for_each(|group| self.run_turn(group, heal))
+        (0..self.groups.len()).try_for_each(|group| self.run_turn(group, heal_group))
     }
 
     /// Takes a machine down and keeps it down, in `group` and then in all others.
@@ -236,7 +241,7 @@ impl<'a> Hosts<'a> {
                 if !self
                     .groups
                     .iter()
-                    .all(|group| group.can_lose_disk(node_index))
+                    .all(|runner| runner.can_lose_disk(node_index))
                 {
                     return Ok(());
                 }
@@ -261,7 +266,7 @@ impl<'a> Hosts<'a> {
     fn run_until(&mut self, phase: Phase) -> Result<(), Violation> {
         self.changed_groups.extend(0..self.groups.len());
         self.react_to_changes()?;
-        while self.groups.iter().any(|group| group.phase < phase) {
+        while self.groups.iter().any(|runner| runner.phase < phase) {
             let next_events = self.groups.iter().zip(0..);
             let next_events = next_events
                 .filter_map(|(runner, group)| Some((runner.world.next_event_at()?, group)));
@@ -292,8 +297,8 @@ impl<'a> Hosts<'a> {
         self.run_turn(group, &mut |runner| runner.handle_step(step))?;
         if let Some(Callback::Inject(_) | Callback::Heal(_)) = callback {
             let network = self.groups[group].world.network.clone();
-            for other_group in &mut self.groups {
-                other_group.world.network.copy_faults_from(&network);
+            for runner in &mut self.groups {
+                runner.world.network.copy_faults_from(&network);
             }
         }
         self.propagate_machine_state(group)?;
@@ -329,16 +334,16 @@ impl<'a> Hosts<'a> {
             }
             if previous_state.is_up && !machine_state.is_up {
                 let (_, may_tear) = world.crash_damage;
-                let has_lost =
+                let has_lost_records =
                     mem::replace(&mut self.loss_counts_by_group[group], world.loss_counts)
                         != world.loss_counts;
                 let draw_surviving_count = |in_doubt_count| match may_tear {
                     true if self.rng.one_in(1, 2) => self.rng.within(0..=in_doubt_count),
-                    false if !has_lost => in_doubt_count,
+                    false if !has_lost_records => in_doubt_count,
                     _ => 0,
                 };
                 // Count the fault once, however many groups it affects.
-                if log.crash(group, synced_lsn, draw_surviving_count) && !has_lost {
+                if log.crash(group, synced_lsn, draw_surviving_count) && !has_lost_records {
                     world.loss_counts.1 += 1;
                     self.loss_counts_by_group[group] = world.loss_counts;
                 }
@@ -365,23 +370,23 @@ impl<'a> Hosts<'a> {
     fn apply_change(
         &mut self,
         group: usize,
-        change: &mut dyn FnMut(&mut dyn AnyWorld) -> Result<(), Violation>,
+        change_world: &mut dyn FnMut(&mut dyn AnyWorld) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
         self.changed_groups.push_back(group);
-        self.run_turn(group, &mut |runner| change(&mut *runner.world))
+        self.run_turn(group, &mut |runner| change_world(&mut *runner.world))
     }
 
-    /// Runs `work` as a turn of `group` at the current time.
+    /// Runs `action` as a turn of `group` at the current time.
     fn run_turn(
         &mut self,
         group: usize,
-        work: &mut dyn FnMut(&mut PhaseRunner<'a>) -> Result<(), Violation>,
+        action: &mut dyn FnMut(&mut PhaseRunner<'a>) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
         self.current_group = Some(group);
         let runner = &mut self.groups[group];
         runner.world.now = self.now.as_nanos();
         mem::swap(&mut runner.faults, &mut self.faults);
-        let result = work(runner);
+        let result = action(runner);
         mem::swap(&mut runner.faults, &mut self.faults);
         self.end_turn(group);
         result

@@ -45,27 +45,27 @@ impl SharedLog {
         }
     }
 
-    /// Applies a crash in which `group` kept its records up to `last_kept`. The log ends somewhere
+    /// Applies a crash in which `group` kept its records up to `last_kept_lsn`. The log ends somewhere
     /// before that group's next record: `draw_survivors` receives the number of other groups' records in
     /// between, and returns how many survive. These count as [synced](Self::synced_lsn). Returns
     /// whether any record was lost.
     pub(super) fn crash(
         &mut self,
         group: usize,
-        last_kept: Lsn,
+        last_kept_lsn: Lsn,
         draw_survivors: impl FnOnce(u64) -> u64,
     ) -> bool {
-        self.write(group, last_kept);
-        self.sync(group, last_kept);
+        self.write(group, last_kept_lsn);
+        self.sync(group, last_kept_lsn);
         let records = self.unsynced_records.iter();
         let in_doubt_count = records.take_while(|(writer, _)| *writer != group).count();
         let survivor_count = draw_survivors(in_doubt_count as u64) as usize;
-        let has_lost = survivor_count < self.unsynced_records.len();
+        let has_lost_records = survivor_count < self.unsynced_records.len();
         for (writer, lsn) in self.unsynced_records.drain(..).take(survivor_count) {
             self.synced_lsns[writer] = lsn;
         }
         self.last_lsns.clone_from(&self.synced_lsns);
-        has_lost
+        has_lost_records
     }
 }
 

@@ -15,11 +15,11 @@ use alloc::{
 pub(super) struct History {
     /// The participants of transactions that have no ID yet.
     pending_participants: BTreeMap<(NodeId, Token), Vec<NodeId>>,
-    transactions: BTreeMap<Transaction, Progress>,
+    transactions: BTreeMap<Transaction, TransactionProgress>,
 }
 
 #[derive(Default)]
-struct Progress {
+struct TransactionProgress {
     /// Empty until the coordinator has reported the transaction's ID.
     participants: Vec<NodeId>,
     /// Participants that have voted yes or read-only.
@@ -32,7 +32,7 @@ struct Progress {
 }
 
 impl History {
-    fn progress(&mut self, transaction: Transaction) -> &mut Progress {
+    fn progress(&mut self, transaction: Transaction) -> &mut TransactionProgress {
         self.transactions.entry(transaction).or_default()
     }
 

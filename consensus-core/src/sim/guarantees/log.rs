@@ -13,11 +13,11 @@ use alloc::{collections::BTreeMap, format};
 #[derive(Default)]
 pub(super) struct History {
     /// The digest of each committed entry, and the first node that reported it.
-    entries: BTreeMap<Index, (u64, NodeId)>,
+    digest_by_index: BTreeMap<Index, (u64, NodeId)>,
     /// By digest, how much more often a command was proposed than committed.
     uncommitted_counts: BTreeMap<u64, u64>,
-    last_command: Index,
-    /// The value of `last_command` when each read was requested.
+    last_command_index: Index,
+    /// The value of `last_command_index` when each read was requested.
     pending_reads: BTreeMap<(NodeId, Token), Index>,
 }
 
@@ -31,7 +31,8 @@ impl History {
                 }
             }
             Request::Read { token } => {
-                self.pending_reads.insert((node, *token), self.last_command);
+                self.pending_reads
+                    .insert((node, *token), self.last_command_index);
             }
             _ => {}
         }
@@ -39,7 +40,7 @@ impl History {
 
     pub(super) fn on_event(&mut self, node: NodeId, event: &Event, results: &mut CheckResults) {
         match event {
-            Event::Committed(run) => self.on_commit(node, run, results),
+            Event::Committed(entries) => self.on_commit(node, entries, results),
             Event::ReadReady { token, index } => {
                 if let Some(commit_index) = self.pending_reads.remove(&(node, *token)) {
                     results.check("contract_freshness", *index >= commit_index, || {
@@ -51,10 +52,10 @@ impl History {
         }
     }
 
-    fn on_commit(&mut self, node: NodeId, run: &Run, results: &mut CheckResults) {
-        for (index, payload) in (run.first().0..).map(Index).zip(run.iter()) {
-            let entry_digest = digest(&(run.kind(), payload));
-            if let Some((known_digest, first_node)) = self.entries.get(&index) {
+    fn on_commit(&mut self, node: NodeId, entries: &Run, results: &mut CheckResults) {
+        for (index, payload) in (entries.first().0..).map(Index).zip(entries.iter()) {
+            let entry_digest = digest(&(entries.kind(), payload));
+            if let Some((known_digest, first_node)) = self.digest_by_index.get(&index) {
                 results.check("contract_agreement", entry_digest == *known_digest, || {
                     format!(
                         "nodes {first_node} and {node} commit different entries at index {index}"
@@ -62,9 +63,9 @@ impl History {
                 });
                 continue;
             }
-            self.entries.insert(index, (entry_digest, node));
-            if run.kind() == EntryKind::Command {
-                self.last_command = self.last_command.max(index);
+            self.digest_by_index.insert(index, (entry_digest, node));
+            if entries.kind() == EntryKind::Command {
+                self.last_command_index = self.last_command_index.max(index);
                 let uncommitted_count = self.uncommitted_counts.entry(entry_digest).or_default();
                 results.check("contract_validity", *uncommitted_count > 0, || {
                     format!("the command at {index} is committed more often than it was proposed")

@@ -26,8 +26,8 @@ fn a_log_commits_one_proposed_command_per_index_and_reads_after_it() {
                 first: Index(index),
                 ..Place::default()
             };
-            let run = Commands::one(command.as_bytes()).place(position);
-            history.on_event(NodeId(node), &Event::Committed(run), &mut results);
+            let entries = Commands::one(command.as_bytes()).place(position);
+            history.on_event(NodeId(node), &Event::Committed(entries), &mut results);
         }
         let (token, index) = (Token(1), Index(read_index));
         history.on_request(NodeId(1), &Request::Read { token });
@@ -81,7 +81,7 @@ fn a_register_returns_its_newest_chosen_value() {
 #[test]
 fn a_commit_needs_every_vote_and_binds_every_prepared_participant() {
     use atomic_commit::{Event, Request, Transaction, Vote};
-    let yes = || Vote::Yes { redo: "a".into() };
+    let yes_vote = || Vote::Yes { redo: "a".into() };
     let violated_property = |vote_of_aborting_node| {
         let (mut history, mut results) = (commit::History::default(), CheckResults::default());
         let (nodes, token) = ([NodeId(1), NodeId(2)], Token(1));
@@ -97,7 +97,7 @@ fn a_commit_needs_every_vote_and_binds_every_prepared_participant() {
             &Event::Started { token, transaction },
             &mut results,
         );
-        for (node, vote) in nodes.into_iter().zip([yes(), vote_of_aborting_node]) {
+        for (node, vote) in nodes.into_iter().zip([yes_vote(), vote_of_aborting_node]) {
             history.on_request(node, &Request::Vote { transaction, vote });
         }
         let redo = Bytes::new();
@@ -106,6 +106,6 @@ fn a_commit_needs_every_vote_and_binds_every_prepared_participant() {
         Some(results.first_violation?.property)
     };
     assert_eq!(violated_property(Vote::ReadOnly), None);
-    assert_eq!(violated_property(yes()), AGREEMENT);
+    assert_eq!(violated_property(yes_vote()), AGREEMENT);
     assert_eq!(violated_property(Vote::No { reason: "".into() }), VALIDITY);
 }

@@ -81,7 +81,7 @@ pub(super) struct Comparison<S> {
     interrupted_entries: BTreeSet<Index>,
     current_command: Option<String>,
     /// For each node that restored a snapshot, the first entry after it.
-    restored_at: SortedMap<NodeId, Index>,
+    first_index_after_restore: SortedMap<NodeId, Index>,
     comparison_count: u64,
     restore_count: u64,
     /// Commands that a node started to apply but never finished. A panic ends the run, so each of
@@ -102,7 +102,7 @@ impl<S: StateMachine> Comparison<S> {
             effects: BTreeMap::new(),
             interrupted_entries: BTreeSet::new(),
             current_command: None,
-            restored_at: SortedMap::new(),
+            first_index_after_restore: SortedMap::new(),
             comparison_count: 0,
             restore_count: 0,
             interrupted_count: 0,
@@ -110,7 +110,7 @@ impl<S: StateMachine> Comparison<S> {
     }
 
     /// How often each property was checked.
-    pub(super) fn counts(&self) -> Vec<(&'static str, u64)> {
+    pub(super) fn check_counts(&self) -> Vec<(&'static str, u64)> {
         [
             (SAME_STATE_PROPERTY, self.comparison_count),
             (SNAPSHOT_PROPERTY, self.restore_count),
@@ -122,23 +122,24 @@ impl<S: StateMachine> Comparison<S> {
     pub(super) fn on_node_start(&mut self, node: NodeId) {
         // The node may have crashed while applying a command.
         self.current_command = None;
-        self.restored_at.remove(&node);
+        self.first_index_after_restore.remove(&node);
     }
 
     /// Whether an on-disk state can be copied to separate disks.
-    pub(super) const fn copies_disks(&self) -> bool {
+    pub(super) const fn can_copy_disks(&self) -> bool {
         self.disk_factory.is_some()
     }
 
     /// Names those of two diverging replicas that restored a snapshot. State missing from a
     /// snapshot may only show in later entries.
-    fn describe_restores(&self, first_owner: StateOwner, other_node: NodeId) -> String {
-        let first_node = match first_owner {
+    fn describe_restores(&self, replica: StateOwner, other_node: NodeId) -> String {
+        let first_node = match replica {
             StateOwner::Node(node) => Some(node),
             StateOwner::Restored(..) => None,
         };
         let nodes = first_node.into_iter().chain([other_node]);
-        let restores = nodes.filter_map(|node| Some((node, self.restored_at.get(&node)?)));
+        let restores =
+            nodes.filter_map(|node| Some((node, self.first_index_after_restore.get(&node)?)));
         let notes = restores
             .map(|(node, index)| format!("; node {node} restored a snapshot before entry {index}"));
         notes.collect()
@@ -186,7 +187,7 @@ impl<S: StateMachine> Comparison<S> {
             return;
         };
         self.comparison_count += 1;
-        let description = format!(
+        let entry_description = format!(
             "entry {index}, `{}`",
             escape_truncated(&first_effect.command)
         );
@@ -194,7 +195,7 @@ impl<S: StateMachine> Comparison<S> {
             fail(
                 replica,
                 format!(
-                    "the result of {description}, is {} at node {} and {} at {replica}{}",
+                    "the result of {entry_description}, is {} at node {} and {} at {replica}{}",
                     quoted(&first_effect.result),
                     first_effect.node,
                     quoted(result),
@@ -207,7 +208,7 @@ impl<S: StateMachine> Comparison<S> {
             fail(
                 replica,
                 format!(
-                    "after {description}, node {} and {replica} differ: {difference}",
+                    "after {entry_description}, node {} and {replica} differ: {difference}",
                     first_effect.node
                 ),
             );
@@ -238,7 +239,7 @@ impl<S: StateMachine> Comparison<S> {
     /// Checks that a node that restored a snapshot has the state after the last command before
     /// `next_index`.
     pub(super) fn check_restored(&mut self, node: NodeId, next_index: Index, machine: &S) {
-        self.restored_at.insert(node, next_index);
+        self.first_index_after_restore.insert(node, next_index);
         let Some((index, last_effect)) = self.effects.range(..next_index).next_back() else {
             return;
         };

@@ -113,7 +113,7 @@ pub struct MachineTest<S> {
     generate_command: CommandGenerator,
     format_state: StateFormatter<S>,
     is_on_disk: bool,
-    copies_disks: bool,
+    can_copy_disks: bool,
     settings: Settings,
 }
 
@@ -170,7 +170,7 @@ impl<S: StateMachine + 'static> MachineTest<S> {
             generate_command: Rc::new(generate_command),
             format_state: Rc::new(|machine| machine.snapshot().flatten().collect()),
             is_on_disk: false,
-            copies_disks: false,
+            can_copy_disks: false,
             settings: Settings::default(),
         }
     }
@@ -194,7 +194,7 @@ impl<S: StateMachine + 'static> MachineTest<S> {
     /// earlier ones.
     #[must_use]
     pub fn with_copies(mut self) -> Self {
-        self.copies_disks = true;
+        self.can_copy_disks = true;
         self
     }
 
@@ -219,7 +219,7 @@ impl<S: StateMachine + 'static> MachineTest<S> {
         A: Algorithm<Request = Request, Event = Event> + 'static,
     {
         let make_machine = (self.disk_factory)();
-        let disk_factory = self.copies_disks.then(|| Rc::clone(&self.disk_factory));
+        let disk_factory = self.can_copy_disks.then(|| Rc::clone(&self.disk_factory));
         let comparison = Comparison::new(
             Rc::clone(&make_machine),
             disk_factory,
@@ -238,7 +238,7 @@ impl<S: StateMachine + 'static> MachineTest<S> {
                 let (comparison, is_on_disk) = (Rc::clone(&comparison), self.is_on_disk);
                 Box::new(move || {
                     let comparison = comparison.borrow();
-                    let mut counts = comparison.counts();
+                    let mut counts = comparison.check_counts();
                     if is_on_disk {
                         counts.push((CRASH_PROPERTY, comparison.interrupted_count));
                     }
@@ -265,6 +265,7 @@ impl<S: StateMachine + 'static> MachineTest<S> {
     /// # Panics
     /// If two replicas differ, with the entry, the nodes and how to replay the seed. Also if none
     /// were compared, because no command was applied on two replicas.
+    #[doc(alias = "check_seeds")]
     pub fn hold<A>(&self, seeds: Range<u64>) -> Outcome
     where
         A: Algorithm<Request = Request, Event = Event> + 'static,

@@ -15,12 +15,12 @@ pub(super) struct Replica<S> {
     machine: S,
     comparison: SharedComparison<S>,
     /// The last command that this replica applied.
-    last_applied: Index,
+    last_applied_index: Index,
     /// Whether the replica has restored a snapshot and applied nothing since.
     is_restored: bool,
     /// A copy restored from this node's latest snapshot. It applies the same commands, so state
     /// missing from the snapshot also shows in later results.
-    copy: RefCell<Option<RestoredCopy<S>>>,
+    restored_copy: RefCell<Option<RestoredCopy<S>>>,
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -28,11 +28,11 @@ impl<S: StateMachine> Replica<S> {
         comparison.borrow_mut().on_node_start(node);
         Self {
             node,
-            last_applied: machine.applied(),
+            last_applied_index: machine.applied(),
             machine,
             comparison,
             is_restored: false,
-            copy: RefCell::new(None),
+            restored_copy: RefCell::new(None),
         }
     }
 
@@ -69,9 +69,9 @@ impl<S: StateMachine> StateMachine for Replica<S> {
         self.machine.apply_into(index, command, result);
         // States are compared after every command, so each is a batch of its own.
         self.machine.end_batch();
-        self.last_applied = index;
+        self.last_applied_index = index;
         comparison.after_apply(owner, (index, command), result, &self.machine);
-        if let Some(copy) = self.copy.get_mut() {
+        if let Some(copy) = self.restored_copy.get_mut() {
             let (owner, mut result) = (
                 StateOwner::Restored(self.node, copy.snapshot_index),
                 Vec::new(),
@@ -135,11 +135,11 @@ impl<S: StateMachine> StateMachine for Replica<S> {
 
     fn read(&self, applied_index: Index, query: &[u8]) -> Bytes {
         let response = self.query_machine(query, |machine| machine.read(applied_index, query));
-        if let Some(copy) = &*self.copy.borrow() {
+        if let Some(copy) = &*self.restored_copy.borrow() {
             let owner = StateOwner::Restored(self.node, copy.snapshot_index);
-            let copy_result =
+            let copy_response =
                 self.query_machine(query, |_| copy.machine.read(applied_index, query));
-            Comparison::<S>::compare_reads(owner, query, (&response, &copy_result));
+            Comparison::<S>::compare_reads(owner, query, (&response, &copy_response));
         }
         response
     }
@@ -150,14 +150,14 @@ impl<S: StateMachine> StateMachine for Replica<S> {
         // Copy an on-disk state only if it can get separate disks. Otherwise both would use the
         // same files.
         let can_copy =
-            self.machine.applied() == Index::ZERO || self.comparison.borrow().copies_disks();
-        if self.last_applied > Index::ZERO && can_copy {
+            self.machine.applied() == Index::ZERO || self.comparison.borrow().can_copy_disks();
+        if self.last_applied_index > Index::ZERO && can_copy {
             let copy = self.comparison.borrow_mut().restore_copy(
                 self.node,
-                self.last_applied,
+                self.last_applied_index,
                 &self.machine,
             );
-            self.copy.replace(Some(copy));
+            self.restored_copy.replace(Some(copy));
         }
         self.machine.snapshot()
     }
@@ -165,7 +165,7 @@ impl<S: StateMachine> StateMachine for Replica<S> {
     fn restore(&mut self, chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
         self.machine.restore(chunks)?;
         self.is_restored = true;
-        self.copy.replace(None);
+        self.restored_copy.replace(None);
         Ok(())
     }
 }

@@ -53,8 +53,8 @@ impl<A: CommitProtocol> Cluster<A> {
     }
 
     /// Begins a transaction at node 1.
-    pub fn begin(&mut self, token: u64, nodes: &[u16]) {
-        let work = nodes
+    pub fn begin(&mut self, token: u64, participants: &[u16]) {
+        let work = participants
             .iter()
             .map(|node| (NodeId(*node), Bytes::from_static(b"work")));
         let (token, work) = (Token(token), work.collect());
@@ -62,6 +62,7 @@ impl<A: CommitProtocol> Cluster<A> {
     }
 
     /// Node 1's response to the client that began a transaction with `token`.
+    #[doc(alias = "client_response")]
     pub fn answer(&mut self, token: u64) -> Option<(Outcome, AbortReason)> {
         self.node(1).events.iter().find_map(|event| match event {
             Event::Ended {
@@ -94,6 +95,7 @@ impl<A: CommitProtocol> Cluster<A> {
 
 /// The first transaction of an incarnation of node 1.
 #[must_use]
+#[doc(alias = "first_transaction")]
 pub const fn first(boot: u32) -> Transaction {
     Transaction {
         coordinator: NodeId(1),

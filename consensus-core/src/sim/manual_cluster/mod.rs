@@ -27,11 +27,13 @@ type Envelope<M> = (u16, u16, M);
 pub struct Cluster<A: Algorithm> {
     nodes: BTreeMap<u16, Node<A>>,
     /// Messages in flight as (sender, receiver, message), in send order.
+    #[doc(alias = "messages_in_flight")]
     pub network: Vec<(u16, u16, A::Message)>,
     /// Whether [`sent`](Self::sent), [`events`](Self::events) and [`Node::sent_early`] are
     /// recorded. They keep the payloads alive.
     pub keeps_history: bool,
     /// Every message that was sent, whether or not it arrived.
+    #[doc(alias = "sent_messages")]
     pub sent: Vec<(u16, u16, A::Message)>,
     /// The events of all nodes and incarnations, in order.
     pub events: Vec<(u16, A::Event)>,
@@ -46,17 +48,21 @@ pub struct Cluster<A: Algorithm> {
     /// The safety properties that are checked after every step, if any.
     pub invariants: Option<A::Invariants>,
     /// Properties whose violations are ignored, so that a test can observe the consequences.
+    #[doc(alias = "ignored_properties")]
     pub overlooked: Vec<&'static str>,
     /// If set, violations are collected here instead of causing a panic.
     pub violations: Option<Vec<Violation>>,
     /// Atomic commit: nodes whose resources vote no.
+    #[doc(alias = "no_voters")]
     pub refusing: Vec<u16>,
     /// Atomic commit: nodes whose resources never report having applied an outcome.
+    #[doc(alias = "unacknowledging_nodes")]
     pub slow: Vec<u16>,
     /// Atomic commit: nodes whose resources do not vote.
+    #[doc(alias = "nonvoting_nodes")]
     pub silent: Vec<u16>,
     links: time::Links<A::Message>,
-    timeouts: time::TimeoutPolicy,
+    timeout_policy: time::TimeoutPolicy,
 }
 
 /// A cluster without nodes, application or invariants.
@@ -79,7 +85,7 @@ impl<A: Algorithm> Default for Cluster<A> {
             slow: Vec::new(),
             silent: Vec::new(),
             links: time::Links::default(),
-            timeouts: time::TimeoutPolicy::Shortest,
+            timeout_policy: time::TimeoutPolicy::Shortest,
         }
     }
 }
@@ -101,10 +107,10 @@ impl<A: Algorithm> Cluster<A> {
     /// If the options are invalid.
     pub fn bootstrap(&mut self, node_count: u16, options: &A::Options) {
         let members = Members::new((1..=node_count).map(NodeId)).expect("distinct nodes");
-        let config = |id| A::config(options, &members, NodeId(id)).expect("valid options");
-        self.invariants = Some(A::Invariants::new(&config(1)));
+        let config_of = |id| A::config(options, &members, NodeId(id)).expect("valid options");
+        self.invariants = Some(A::Invariants::new(&config_of(1)));
         for id in 1..=node_count {
-            self.start(id, Node::recover(config(id), []).expect("an empty disk"));
+            self.start(id, Node::recover(config_of(id), []).expect("an empty disk"));
         }
     }
 
@@ -152,13 +158,13 @@ impl<A: Algorithm> Cluster<A> {
     pub fn input(&mut self, node_id: u16, input: Input<A>) {
         let first_event_index = self[node_id].events.len();
         self.step(node_id, input);
-        while self.syncs_immediately && !self[node_id].unsynced.is_empty() {
+        while self.syncs_immediately && !self[node_id].unsynced_records.is_empty() {
             let durable_input = self.flush_records(node_id);
             self.step(node_id, durable_input);
         }
-        let (now, timeouts) = (self.now, &mut self.timeouts);
+        let (now, timeout_policy) = (self.now, &mut self.timeout_policy);
         let node = self.nodes.get_mut(&node_id).expect("it has just stepped");
-        node.update_timers(now, |timeout| timeouts.choose(timeout));
+        node.update_timers(now, |timeout| timeout_policy.choose(timeout));
         let events = node.events[first_event_index..].to_vec();
         for event in events {
             if let Some(request) = (self.application)(self, node_id, &event) {
@@ -175,7 +181,7 @@ impl<A: Algorithm> Cluster<A> {
 
     /// Moves a node's unsynced records to its disk, and returns the input that reports this.
     fn flush_records(&mut self, node_id: u16) -> Input<A> {
-        for record in self[node_id].unsynced.clone() {
+        for record in self[node_id].unsynced_records.clone() {
             self.check_invariants(|invariants, _| invariants.durable(NodeId(node_id), &record));
         }
         Input::Durable(self.node(node_id).flush_records())
@@ -228,6 +234,7 @@ impl<A: Algorithm> Cluster<A> {
     }
 
     /// Makes a request to the protocol at `node_id`.
+    #[doc(alias = "request")]
     pub fn ask(&mut self, node_id: u16, request: A::Request) {
         self.input(node_id, Input::Request(request));
     }
@@ -272,6 +279,7 @@ impl<A: Algorithm> Cluster<A> {
     }
 
     /// Delivers all messages, oldest first.
+    #[doc(alias = "deliver_all")]
     pub fn settle(&mut self) {
         self.settle_without(&[]);
     }

@@ -22,11 +22,13 @@ pub struct Node<A: Algorithm> {
     /// The pending timers, with the timeouts that the protocol asked for.
     pub timers: BTreeMap<A::Timer, RangeInclusive<Duration>>,
     /// The records before this one may be deleted.
+    #[doc(alias = "released_before_lsn")]
     pub released: Lsn,
     /// The number of steps in which this incarnation wrote records.
+    #[doc(alias = "write_count")]
     pub writes: usize,
     pub(super) deadlines: Timers<A::Timer>,
-    pub(super) unsynced: Vec<A::Record>,
+    pub(super) unsynced_records: Vec<A::Record>,
     config: A::Config,
     boot: Boot,
     stepper: Stepper<A>,
@@ -36,7 +38,7 @@ struct Output<'a, A: Algorithm> {
     outbox: &'a mut Vec<(NodeId, A::Message)>,
     sent_early: &'a mut Vec<(A::Message, Early)>,
     events: &'a mut Vec<A::Event>,
-    released: &'a mut Lsn,
+    released_before: &'a mut Lsn,
 }
 
 impl<A: Algorithm> Outlet<A::Message, A::Event> for Output<'_, A> {
@@ -51,7 +53,7 @@ impl<A: Algorithm> Outlet<A::Message, A::Event> for Output<'_, A> {
         self.events.push(event);
     }
     fn release(&mut self, before: Lsn) {
-        *self.released = before.max(*self.released);
+        *self.released_before = before.max(*self.released_before);
     }
 }
 
@@ -100,7 +102,7 @@ impl<A: Algorithm> Node<A> {
             released: Lsn::ZERO,
             writes: 0,
             deadlines: Timers::default(),
-            unsynced: Vec::new(),
+            unsynced_records: Vec::new(),
             config,
             boot,
             stepper: Stepper::new(durable_lsn.max(newest_lsn)),
@@ -109,6 +111,7 @@ impl<A: Algorithm> Node<A> {
 
     /// The last LSN that the node has made durable.
     #[must_use]
+    #[doc(alias = "durable_lsn")]
     pub fn last(&self) -> Lsn {
         self.stepper.durable()
     }
@@ -116,7 +119,7 @@ impl<A: Algorithm> Node<A> {
     /// Handles `inputs` as one batch at time zero, and syncs until no record is left to write.
     pub fn batch(&mut self, inputs: impl IntoIterator<Item = Input<A>>) {
         self.step(Time::ZERO, inputs.into_iter().collect());
-        while !self.unsynced.is_empty() {
+        while !self.unsynced_records.is_empty() {
             let durable_lsn = self.flush_records();
             self.step(Time::ZERO, [Input::Durable(durable_lsn)].into());
         }
@@ -133,19 +136,19 @@ impl<A: Algorithm> Node<A> {
             outbox: &mut self.outbox,
             sent_early: &mut self.sent_early,
             events: &mut self.events,
-            released: &mut self.released,
+            released_before: &mut self.released,
         };
         self.stepper
             .step(&mut self.protocol, now, inputs, &mut output);
         let (_, _, records) = self.stepper.take_records();
         self.writes += usize::from(records.len() > 0);
-        self.unsynced.extend(records);
+        self.unsynced_records.extend(records);
     }
 
     /// Moves the unsynced records to the disk, and returns the last LSN.
     pub(super) fn flush_records(&mut self) -> Lsn {
         let mut lsn = self.last();
-        for record in mem::take(&mut self.unsynced) {
+        for record in mem::take(&mut self.unsynced_records) {
             lsn = lsn.next();
             self.disk.insert(lsn, record);
         }

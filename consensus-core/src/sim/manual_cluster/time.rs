@@ -75,7 +75,7 @@ impl<M> Links<M> {
 impl<A: Algorithm> Cluster<A> {
     /// Draws each later timeout from its range. By default, timers expire as early as they may.
     pub fn randomize_timeouts(&mut self, seed: u64) {
-        self.timeouts = TimeoutPolicy::Random(seed);
+        self.timeout_policy = TimeoutPolicy::Random(seed);
     }
 
     /// Called before time passes or a link changes, so that each message sees the links as they
@@ -129,23 +129,23 @@ impl<A: Algorithm> Cluster<A> {
 
     /// Lets `duration` pass.
     pub fn run(&mut self, duration: Duration) {
-        let end = self.now + duration;
-        while self.advance(end) {}
-        self.now = end;
+        let end_time = self.now + duration;
+        while self.advance(end_time) {}
+        self.now = end_time;
     }
 
     /// Advances to the next arrival or timeout and handles it. Returns false if there is none
-    /// until `limit`. A message goes before a timer that expires at the same time.
-    pub fn advance(&mut self, limit: Time) -> bool {
+    /// until `end_time`. A message goes before a timer that expires at the same time.
+    pub fn advance(&mut self, end_time: Time) -> bool {
         self.transmit();
         let timers = self.nodes().filter_map(|(id, node)| {
             let (deadline, timer) = node.next_timer()?;
             Some((deadline, id, timer))
         });
-        let timer = timers.min().filter(|(deadline, ..)| *deadline <= limit);
-        let limit = timer.map_or(limit, |(deadline, ..)| deadline);
+        let timer = timers.min().filter(|(deadline, ..)| *deadline <= end_time);
+        let end_time = timer.map_or(end_time, |(deadline, ..)| deadline);
         let next_arrival = self.links.in_transit.first_entry();
-        if let Some(arrival) = next_arrival.filter(|arrival| arrival.key().0 <= limit) {
+        if let Some(arrival) = next_arrival.filter(|arrival| arrival.key().0 <= end_time) {
             self.now = arrival.key().0;
             let (from, to, message) = arrival.remove();
             if !self.links.cut_links.contains(&(from, to)) {

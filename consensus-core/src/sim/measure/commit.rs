@@ -17,14 +17,19 @@ pub struct Bill {
     /// The outcome reported to the client.
     pub outcome: Option<Outcome>,
     /// Time until the coordinator decided and responded to the client.
+    #[doc(alias = "response_latency")]
     pub answered: Duration,
     /// Time until the last participant that voted yes learned the outcome.
+    #[doc(alias = "participant_latency")]
     pub known: Duration,
     /// Messages sent before that moment.
+    #[doc(alias = "messages_until_outcome_known")]
     pub messages_known: u64,
     /// Syncs completed when the client got its response.
+    #[doc(alias = "syncs_until_response")]
     pub writes_answered: u64,
     /// Each node's totals once the cluster is idle.
+    #[doc(alias = "counts_per_node")]
     pub counts: Vec<Counts>,
 }
 
@@ -37,7 +42,7 @@ impl Bill {
 }
 
 /// How long to wait for a transaction to finish, in multiples of one-way delay plus sync time.
-const DRAIN_DELAYS: u32 = 20;
+const DRAIN_TIMEOUT_IN_DELAYS: u32 = 20;
 
 impl<O: Clone> Laboratory<O> {
     /// Runs one transaction from node 1 over the nodes in `votes`, each of which casts its vote
@@ -50,7 +55,7 @@ impl<O: Clone> Laboratory<O> {
         A: Algorithm<Options = O, Request = Request, Event = Event>,
     {
         let mut world = self.world::<A>()?;
-        let start = world.now();
+        let started_at = world.now();
         let counts_per_node = |world: &World<A>| -> Vec<Counts> {
             let nodes = 1..=self.nodes as u16;
             nodes.map(|node| world.counts_of(NodeId(node))).collect()
@@ -70,11 +75,11 @@ impl<O: Clone> Laboratory<O> {
         };
         submit(&mut world, NodeId(1), begin_request)?;
         let mut messages_before_now = 0;
-        let deadline = start + DRAIN_DELAYS * (self.delay + self.sync);
+        let deadline = started_at + DRAIN_TIMEOUT_IN_DELAYS * (self.delay + self.sync);
         loop {
             for (node, event) in world.take_told() {
                 let vote = votes.iter().find(|(voter, _)| *voter == node);
-                let elapsed = world.now().since(start);
+                let elapsed = world.now().since(started_at);
                 let request = match (event, vote) {
                     (Event::Prepare { transaction, .. }, Some((_, vote))) => Request::Vote {
                         transaction,
@@ -107,8 +112,10 @@ impl<O: Clone> Laboratory<O> {
             }
         }
         let counts_after = counts_per_node(&world);
-        let pairs = counts_after.iter().zip(counts_before);
-        cost.counts = pairs.map(|(after, before)| after.since(before)).collect();
+        let after_and_before = counts_after.iter().zip(counts_before);
+        cost.counts = after_and_before
+            .map(|(after, before)| after.since(before))
+            .collect();
         Ok(cost)
     }
 }

@@ -11,6 +11,7 @@ use core::time::Duration;
 /// The total activity of a group without requests over a period.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
+#[doc(alias = "IdleCost")]
 pub struct Idle {
     /// Messages sent.
     pub messages: u64,
@@ -29,6 +30,7 @@ impl<O: Clone> Laboratory<O> {
     ///
     /// # Errors
     /// If the options are invalid, or an invariant is violated.
+    #[doc(alias = "measure_idle")]
     pub fn idle<A: Algorithm<Options = O>>(
         &self,
         prepare: Option<fn(&mut A)>,
@@ -63,20 +65,20 @@ fn run_counting_leader_changes<A: Algorithm>(
     world: &mut World<A>,
     duration: Duration,
 ) -> Result<u64, String> {
-    let end = world.now() + duration;
-    let leaders = |world: &World<A>| -> alloc::vec::Vec<_> {
+    let end_time = world.now() + duration;
+    let leader_by_node = |world: &World<A>| -> alloc::vec::Vec<_> {
         let nodes = world.members().iter();
         nodes
             .map(|node| world.protocol(node).and_then(A::leader))
             .collect()
     };
-    let (mut previous_leaders, mut change_count) = (leaders(world), 0);
+    let (mut previous_leaders, mut change_count) = (leader_by_node(world), 0);
     while world
         .next()
-        .is_some_and(|next_event_at| next_event_at <= end)
+        .is_some_and(|next_event_at| next_event_at <= end_time)
     {
         world.step().map_err(|e| e.to_string())?;
-        let current_leaders = leaders(world);
+        let current_leaders = leader_by_node(world);
         change_count += current_leaders
             .iter()
             .zip(&previous_leaders)

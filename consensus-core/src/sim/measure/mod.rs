@@ -23,18 +23,23 @@ use core::time::Duration;
 
 /// A cluster configuration for measurements.
 #[derive(Clone, Debug)]
+#[doc(alias = "MeasurementSetup")]
 pub struct Laboratory<O> {
     /// The number of nodes.
+    #[doc(alias = "node_count")]
     pub nodes: usize,
     /// The algorithm's options.
     pub options: O,
     /// One-way delay.
     pub delay: Duration,
     /// Duration of a sync. Zero makes disks free.
+    #[doc(alias = "sync_latency")]
     pub sync: Duration,
     /// How long a node collects inputs before it starts a batch. Zero means one batch per input.
+    #[doc(alias = "batch_delay")]
     pub gather: Duration,
     /// How long the cluster runs before the first request, to allow for elections.
+    #[doc(alias = "warmup_time")]
     pub settle: Duration,
 }
 
@@ -71,8 +76,10 @@ pub struct Cost {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Decision {
     /// The cost until the node that received the request learned the decision.
+    #[doc(alias = "cost_at_requester")]
     pub asked: Cost,
     /// The cost until every node learned it.
+    #[doc(alias = "cost_at_all_nodes")]
     pub everybody: Cost,
     /// Everything sent, written and synced for the decision until the cluster is idle. For a
     /// protocol that is never idle, as at `everybody`.
@@ -99,14 +106,14 @@ impl<O: Clone> Laboratory<O> {
         for node_index in 0..self.nodes {
             world.start(node_index).map_err(|e| e.to_string())?;
         }
-        let end = world.now() + self.settle;
+        let settled_at = world.now() + self.settle;
         while world
             .next()
-            .is_some_and(|next_event_at| next_event_at <= end)
+            .is_some_and(|next_event_at| next_event_at <= settled_at)
         {
             world.step().map_err(|e| e.to_string())?;
         }
-        world.env.now = world.env.now.max(end.as_nanos());
+        world.env.now = world.env.now.max(settled_at.as_nanos());
         Ok(world)
     }
 
@@ -115,6 +122,7 @@ impl<O: Clone> Laboratory<O> {
     ///
     /// # Errors
     /// If the options are invalid, an invariant is violated, or nothing is decided within a minute.
+    #[doc(alias = "measure_decision")]
     pub fn decide<A: Algorithm<Options = O>>(
         &self,
         node: NodeId,
@@ -154,10 +162,10 @@ impl<O: Clone> Laboratory<O> {
             .members()
             .position(node)
             .ok_or_else(|| format!("no node {node}"))?;
-        let (start, counts_before) = (world.now(), world.counts());
-        let end = start + DECISION_TIMEOUT;
-        let cost = |world: &World<A>, counts: Counts| Cost {
-            latency: world.now().since(start),
+        let (started_at, counts_before) = (world.now(), world.counts());
+        let deadline = started_at + DECISION_TIMEOUT;
+        let cost_so_far = |world: &World<A>, counts: Counts| Cost {
+            latency: world.now().since(started_at),
             messages: counts.messages - counts_before.messages,
             bytes: counts.bytes - counts_before.bytes,
             forced_writes: counts.syncs - counts_before.syncs,
@@ -180,10 +188,10 @@ impl<O: Clone> Laboratory<O> {
                 {
                     has_learned[reporter_index] = true;
                     if reporter_index == node_index {
-                        decision.asked = cost(&world, counts);
+                        decision.asked = cost_so_far(&world, counts);
                     }
                     if has_learned.iter().all(|has_learned| *has_learned) {
-                        decision.everybody = cost(&world, counts);
+                        decision.everybody = cost_so_far(&world, counts);
                     }
                 }
             }
@@ -192,7 +200,7 @@ impl<O: Clone> Laboratory<O> {
                 break;
             }
             counts = world.counts();
-            if world.now() > end || world.step().map_err(|e| e.to_string())? == Step::Idle {
+            if world.now() > deadline || world.step().map_err(|e| e.to_string())? == Step::Idle {
                 let undecided_count = has_learned
                     .iter()
                     .filter(|has_learned| !**has_learned)
@@ -213,10 +221,10 @@ impl<O: Clone> Laboratory<O> {
         world: &mut World<A>,
         counts_before: Counts,
     ) -> Result<Counts, String> {
-        let end = world.now() + 4 * (self.delay + self.sync);
+        let end_time = world.now() + 4 * (self.delay + self.sync);
         while world
             .next()
-            .is_some_and(|next_event_at| next_event_at <= end)
+            .is_some_and(|next_event_at| next_event_at <= end_time)
         {
             world.step().map_err(|e| e.to_string())?;
         }
@@ -226,6 +234,7 @@ impl<O: Clone> Laboratory<O> {
 
 /// Proposers that compete for one decision.
 #[derive(Clone, Debug)]
+#[doc(alias = "ContentionSetup")]
 pub struct Duel<O> {
     /// The number of nodes, all of which are acceptors.
     pub nodes: usize,
@@ -236,15 +245,19 @@ pub struct Duel<O> {
     /// One-way delay, ±10 %.
     pub delay: Duration,
     /// Proposals start at random times within this many delays.
+    #[doc(alias = "start_window_in_delays")]
     pub spread: u64,
     /// A duel counts as undecided after this many delays.
+    #[doc(alias = "timeout_in_delays")]
     pub cutoff: u64,
 }
 
 /// The result of a duel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[doc(alias = "ContentionResult")]
 pub struct Verdict {
     /// When the first proposer learned the decision, or `None` if none did before the cutoff.
+    #[doc(alias = "decision_latency")]
     pub decided: Option<Duration>,
     /// The number of attempts: messages of the kind that starts one, divided by the number of
     /// peers.
@@ -258,6 +271,7 @@ impl<O: Clone> Duel<O> {
     ///
     /// # Errors
     /// If the options are invalid, or an invariant is violated.
+    #[doc(alias = "run")]
     pub fn fight<A: Algorithm<Options = O>>(
         &self,
         seed: u64,
@@ -283,12 +297,12 @@ impl<O: Clone> Duel<O> {
             let start_at = Time::from_nanos(rng.below((self.spread * delay_nanos).max(1)));
             world.call_at(start_at, proposer);
         }
-        let cutoff = self.delay * u32::try_from(self.cutoff).unwrap_or(u32::MAX);
+        let timeout = self.delay * u32::try_from(self.cutoff).unwrap_or(u32::MAX);
         let mut decided_after = None;
         while decided_after.is_none()
             && world
                 .next()
-                .is_some_and(|next_event_at| next_event_at <= Time::ZERO + cutoff)
+                .is_some_and(|next_event_at| next_event_at <= Time::ZERO + timeout)
         {
             if let Step::Called(proposer) = world.step().map_err(|e| e.to_string())? {
                 let node_index = proposer as usize;

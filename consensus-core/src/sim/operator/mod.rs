@@ -29,6 +29,7 @@ const TIMEOUT_TURNS: u32 = 20;
 /// Counts of an operator's actions in a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
+#[doc(alias = "OperatorCounts")]
 pub struct Operated {
     /// Nodes that were added as learners.
     pub added: u64,
@@ -142,16 +143,16 @@ pub(super) struct Operator {
     /// Mean time between two turns.
     mean_turn_interval_nanos: u64,
     /// The operator removes initial members first, until none is left.
-    replaces_all: bool,
+    replaces_initial_members: bool,
     /// One in this many turns destroys a disk.
     disk_loss_one_in: u64,
     /// Turns until the restore, if this run has one.
     turns_until_restore: Option<u64>,
     /// Remaining turns for which clients are rejected, so that a backup can include everything that
     /// they have seen.
-    maintenance_turns: u32,
+    maintenance_turns_left: u32,
     readmissions: Vec<Readmission>,
-    pending: Option<PendingRequest>,
+    pending_request: Option<PendingRequest>,
     /// A change with an unknown outcome may still take effect.
     has_uncertain_change: bool,
     pub(super) counts: Operated,
@@ -166,13 +167,13 @@ impl Operator {
             kind,
             allowed_actions,
             mean_turn_interval_nanos: rng.within(5 * NANOS_PER_MS..=60 * NANOS_PER_MS),
-            replaces_all: rng.one_in(1, 3),
+            replaces_initial_members: rng.one_in(1, 3),
             disk_loss_one_in: 2 << rng.below(4),
             turns_until_restore: has_restore.then(|| rng.within(10..=150)),
             rng,
-            maintenance_turns: 0,
+            maintenance_turns_left: 0,
             readmissions: Vec::new(),
-            pending: None,
+            pending_request: None,
             has_uncertain_change: false,
             counts: Operated::default(),
         }
@@ -184,12 +185,12 @@ impl Operator {
     }
 
     pub(super) const fn rejects_clients(&self) -> bool {
-        self.maintenance_turns > 0
+        self.maintenance_turns_left > 0
     }
 
     /// The operator stops working: the faults are over.
     pub(super) const fn stop(&mut self) {
-        self.maintenance_turns = 0;
+        self.maintenance_turns_left = 0;
     }
 
     /// Takes a turn. A request is made as `id`; `new_disk_id` is an ID for a new disk.
@@ -199,7 +200,7 @@ impl Operator {
         id: CallId,
         new_disk_id: DiskId,
     ) -> Option<Action> {
-        if let Some(pending_request) = &mut self.pending {
+        if let Some(pending_request) = &mut self.pending_request {
             pending_request.turns_waited += 1;
             let (node_index, call_id) = (pending_request.node_index, pending_request.id);
             return (pending_request.turns_waited >= TIMEOUT_TURNS).then(|| {
@@ -223,7 +224,7 @@ impl Operator {
             self.choose_action(view)?
         };
         if let Action::Manage(node_index, request) = &action {
-            self.pending = Some(PendingRequest {
+            self.pending_request = Some(PendingRequest {
                 id,
                 node_index: *node_index,
                 request: request.clone(),
@@ -240,16 +241,16 @@ impl Operator {
             .take_if(|turns| *turns == 0)
             .is_some()
         {
-            self.maintenance_turns = TIMEOUT_TURNS;
+            self.maintenance_turns_left = TIMEOUT_TURNS;
         }
         self.turns_until_restore = self.turns_until_restore.map(|turns| turns - 1);
-        self.maintenance_turns = self.maintenance_turns.checked_sub(1)?;
-        if self.maintenance_turns == 0 {
+        self.maintenance_turns_left = self.maintenance_turns_left.checked_sub(1)?;
+        if self.maintenance_turns_left == 0 {
             // No backup was complete in time. The operator tries again later.
             self.turns_until_restore = Some(self.rng.within(30..=150));
         }
         Some(match view.leader {
-            Some(leader) if self.maintenance_turns % 4 == 3 => Action::BackUp(leader),
+            Some(leader) if self.maintenance_turns_left % 4 == 3 => Action::BackUp(leader),
             _ => Action::Restore,
         })
     }
@@ -257,7 +258,7 @@ impl Operator {
     /// The group was restored: it has new members and new disks.
     pub(super) fn on_restored(&mut self) {
         (
-            self.maintenance_turns,
+            self.maintenance_turns_left,
             self.turns_until_restore,
             self.has_uncertain_change,
         ) = (0, None, false);
@@ -279,24 +280,27 @@ impl Operator {
                 .readmissions
                 .iter()
                 .all(|readmission| readmission.node_index != node_index);
-            let has_history = is_member || node.is_destroyed;
-            let may_begin = self.allowed_actions.mixes_procedures || self.readmissions.is_empty();
+            let is_or_was_member = is_member || node.is_destroyed;
+            let may_begin_readmission =
+                self.allowed_actions.mixes_procedures || self.readmissions.is_empty();
             let should_lose_disk = has_no_readmission
-                && has_history
-                && may_begin
+                && is_or_was_member
+                && may_begin_readmission
                 && self.can_lose_disk(view, node_index);
             return should_lose_disk.then_some(Action::LoseDisk(node_index));
         }
         match self.rng.below(16) {
             0 if self.allowed_actions.holds_nodes && is_member => {
-                let is_available =
-                    |other: usize| other != node_index && !view.nodes[other].is_held_down;
+                let is_available = |other_index: usize| {
+                    other_index != node_index && !view.nodes[other_index].is_held_down
+                };
                 view.has_quorums(&is_available)
                     .then_some(Action::HoldDown(node_index))
             }
             // A node that the group needs returns soon. Any other may miss several memberships.
             1..=4 if node.is_held_down && is_member => {
-                let is_needed = !view.has_quorums(&|other| !view.nodes[other].is_held_down);
+                let is_needed =
+                    !view.has_quorums(&|other_index| !view.nodes[other_index].is_held_down);
                 (is_needed || self.rng.one_in(1, 4)).then_some(Action::Release(node_index))
             }
             5 if self.allowed_actions.mixes_procedures && self.kind != NodeKind::Shards => {
@@ -327,17 +331,19 @@ impl Operator {
         let learners = nodes_where(&|_, node| contains(&roster.members.learners, node));
         let absent_nodes = nodes_where(&|node_index, node| {
             let disk = view.nodes[node_index].disk;
-            let stays_out = self.replaces_all && disk.is_initial() && self.kind != NodeKind::Shards;
+            let stays_out =
+                self.replaces_initial_members && disk.is_initial() && self.kind != NodeKind::Shards;
             roster.members.find(node).is_none()
                 && !view.nodes[node_index].is_destroyed
                 && !stays_out
         });
         // A node that is held down usually stays a member, so that it returns to a changed group.
         let removable_voters = nodes_where(&|node_index, node| {
-            let (node_view, replaces_all) = (&view.nodes[node_index], self.replaces_all);
+            let (node_view, replaces_initial_members) =
+                (&view.nodes[node_index], self.replaces_initial_members);
             contains(&roster.members.voters, node)
                 && !node_view.is_held_down
-                && (node_view.disk.is_initial() || !replaces_all)
+                && (node_view.disk.is_initial() || !replaces_initial_members)
         });
         let mut pick = |candidates: &[usize]| self.rng.pick(candidates);
         let (voter, learner, absent_node) = (pick(&voters), pick(&learners), pick(&absent_nodes));
@@ -418,9 +424,9 @@ impl Operator {
     pub(super) fn can_lose_disk(&self, view: &GroupView<'_>, node_index: usize) -> bool {
         let is_changing =
             |pending_request: &PendingRequest| matches!(pending_request.request, Manage::Change(_));
-        let is_certain =
-            !self.has_uncertain_change && !self.pending.as_ref().is_some_and(is_changing);
-        is_certain && view.has_quorums(&|other| other != node_index)
+        let is_membership_known =
+            !self.has_uncertain_change && !self.pending_request.as_ref().is_some_and(is_changing);
+        is_membership_known && view.has_quorums(&|other_index| other_index != node_index)
     }
 
     /// Starts the readmission of the node at `node_index`, whose disk is lost. Returns its first
@@ -459,15 +465,15 @@ impl Operator {
         &mut self,
         view: &GroupView<'_>,
         id: CallId,
-        reply: &Answer,
+        response: &Answer,
     ) -> ResponseEffect {
         let Some(pending_request) = self
-            .pending
+            .pending_request
             .take_if(|pending_request| pending_request.id == id)
         else {
             return ResponseEffect::default();
         };
-        let is_done = matches!(reply, Answer::Done(_));
+        let is_done = matches!(response, Answer::Done(_));
         let changes = match pending_request.request {
             Manage::Transfer(to) => {
                 self.counts.transferred += u64::from(is_done && to.is_some());
@@ -476,7 +482,7 @@ impl Operator {
             Manage::Change(changes) => changes,
         };
         self.has_uncertain_change =
-            !is_done && (self.has_uncertain_change || *reply == Answer::Unknown);
+            !is_done && (self.has_uncertain_change || *response == Answer::Unknown);
         let mut effect = ResponseEffect {
             is_settled: is_done,
             action: None,
@@ -485,7 +491,7 @@ impl Operator {
         if let Some(position) = readmissions
             .position(|readmission| Some(readmission.node_index) == pending_request.readmitted_node)
         {
-            if self.readmissions[position].on_response(view, reply) {
+            if self.readmissions[position].on_response(view, response) {
                 let mode = self.readmissions.swap_remove(position).mode;
                 self.counts.readmitted += u64::from(mode != ReadmissionMode::Retire);
             }

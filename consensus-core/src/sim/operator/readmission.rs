@@ -26,7 +26,7 @@ pub(super) enum ReadmissionMode {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Step {
+enum ReadmissionStep {
     Format,
     Remove,
     Add,
@@ -46,8 +46,8 @@ pub(super) enum ReadmissionAction {
 pub(super) struct Readmission {
     pub(super) node_index: usize,
     pub(super) mode: ReadmissionMode,
-    step: Step,
-    disk: DiskId,
+    step: ReadmissionStep,
+    new_disk_id: DiskId,
 }
 
 impl Readmission {
@@ -55,8 +55,8 @@ impl Readmission {
         Self {
             node_index,
             mode,
-            step: Step::Format,
-            disk: DiskId::default(),
+            step: ReadmissionStep::Format,
+            new_disk_id: DiskId::default(),
         }
     }
 
@@ -68,8 +68,8 @@ impl Readmission {
     ) -> ReadmissionAction {
         let (node_index, node) = (self.node_index, view.nodes[self.node_index].id);
         match self.step {
-            Step::Format => {
-                (self.disk, self.step) = (new_disk_id, Step::Remove);
+            ReadmissionStep::Format => {
+                (self.new_disk_id, self.step) = (new_disk_id, ReadmissionStep::Remove);
                 ReadmissionAction::Act(match self.mode {
                     ReadmissionMode::StartFirst => {
                         Action::Replace(node_index, OwnDisk::replacement(new_disk_id))
@@ -77,21 +77,21 @@ impl Readmission {
                     _ => Action::Destroy(node_index),
                 })
             }
-            Step::Remove => ReadmissionAction::Change(MemberChange::Remove(node)),
-            Step::Add => ReadmissionAction::Change(MemberChange::AddLearner(Member {
+            ReadmissionStep::Remove => ReadmissionAction::Change(MemberChange::Remove(node)),
+            ReadmissionStep::Add => ReadmissionAction::Change(MemberChange::AddLearner(Member {
                 node,
                 disk: match self.mode {
                     ReadmissionMode::WithoutDiskId => DiskId::default(),
-                    _ => self.disk,
+                    _ => self.new_disk_id,
                 },
                 context: Bytes::new(),
             })),
-            Step::Start(added_at) => {
-                self.step = Step::Promote;
-                let disk = OwnDisk::replacement(self.disk).or_unnamed_from(added_at);
+            ReadmissionStep::Start(added_at_index) => {
+                self.step = ReadmissionStep::Promote;
+                let disk = OwnDisk::replacement(self.new_disk_id).or_unnamed_from(added_at_index);
                 ReadmissionAction::Act(Action::Replace(node_index, disk))
             }
-            Step::Promote => ReadmissionAction::Change(MemberChange::Promote(node)),
+            ReadmissionStep::Promote => ReadmissionAction::Change(MemberChange::Promote(node)),
         }
     }
 
@@ -101,22 +101,26 @@ impl Readmission {
         let is_impossible = *response == Answer::Refused(Refusal::Impossible);
         let is_done = matches!(response, Answer::Done(_));
         self.step = match (self.step, response) {
-            (Step::Remove, _) if is_done || is_impossible => match self.mode {
+            (ReadmissionStep::Remove, _) if is_done || is_impossible => match self.mode {
                 ReadmissionMode::Retire => return true,
-                _ => Step::Add,
+                _ => ReadmissionStep::Add,
             },
-            (Step::Add, Answer::Done(_)) if self.mode == ReadmissionMode::StartFirst => {
-                Step::Promote
+            (ReadmissionStep::Add, Answer::Done(_)) if self.mode == ReadmissionMode::StartFirst => {
+                ReadmissionStep::Promote
             }
-            (Step::Add, Answer::Done(body)) => {
-                let added_at = Index::take(&mut Decoder::new(body.clone()));
-                Step::Start(added_at.expect("the response to a change is its index"))
+            (ReadmissionStep::Add, Answer::Done(body)) => {
+                let added_at_index = Index::take(&mut Decoder::new(body.clone()));
+                ReadmissionStep::Start(
+                    added_at_index.expect("the response to a change is its index"),
+                )
             }
             // An operator repeats the whole command, which formats another disk.
-            (Step::Add, _) if is_impossible || *response == Answer::Unknown => Step::Format,
-            (Step::Promote, _) if is_done => return true,
+            (ReadmissionStep::Add, _) if is_impossible || *response == Answer::Unknown => {
+                ReadmissionStep::Format
+            }
+            (ReadmissionStep::Promote, _) if is_done => return true,
             // Either an earlier attempt succeeded, or the node that was asked is behind.
-            (Step::Promote, _) if is_impossible => {
+            (ReadmissionStep::Promote, _) if is_impossible => {
                 let newest_rosters = view.newest_rosters();
                 let mut rosters_with_node = newest_rosters
                     .iter()

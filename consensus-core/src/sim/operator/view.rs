@@ -106,12 +106,12 @@ impl GroupView<'_> {
     /// Whether every membership of the node's own logs lists it with its current disk.
     pub(in crate::sim) fn is_member_everywhere(&self, node_index: usize) -> bool {
         let node = &self.nodes[node_index];
-        let is_own = |membership: &&SeenMembership| {
+        let is_of_own_log = |membership: &&SeenMembership| {
             node.rosters
                 .iter()
                 .any(|own_roster| own_roster.log == membership.log)
         };
-        let mut own_memberships = self.memberships.iter().filter(is_own);
+        let mut own_memberships = self.memberships.iter().filter(is_of_own_log);
         own_memberships.all(|membership| {
             node.disk
                 .is_in(node.id, membership.index, &membership.members)

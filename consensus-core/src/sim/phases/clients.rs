@@ -21,15 +21,15 @@ impl PhaseRunner<'_> {
     }
 
     pub(super) fn pick_node(&mut self) -> usize {
-        if self.core.is_empty() && self.operator.is_some() {
+        if self.core_nodes.is_empty() && self.operator.is_some() {
             // Clients do not know spare nodes or permanently lost ones.
             let mut candidates = self.intact_nodes();
             candidates.retain(|node_index| !self.world.nodes[*node_index].is_held_down);
             self.rng.pick(&candidates).unwrap_or_default()
-        } else if self.core.is_empty() {
+        } else if self.core_nodes.is_empty() {
             self.rng.below(self.world.nodes.len() as u64) as usize
         } else {
-            self.core[self.rng.below(self.core.len() as u64) as usize]
+            self.core_nodes[self.rng.below(self.core_nodes.len() as u64) as usize]
         }
     }
 
@@ -112,15 +112,15 @@ impl PhaseRunner<'_> {
         };
         // After the safety phase, no client times out before a protocol has had time to retry.
         let timeout_nanos = match self.phase {
-            Phase::Safety => self.client_config.timeout,
-            _ => self.client_config.timeout.max(5_000 * NANOS_PER_MS),
+            Phase::Safety => self.client_config.timeout_nanos,
+            _ => self.client_config.timeout_nanos.max(5_000 * NANOS_PER_MS),
         };
         let due_at = Time::from_nanos(self.world.now + timeout_nanos);
         self.world.call_at(
             due_at,
             Callback::Timeout(client as u32, self.call_count).encode(),
         );
-        let must_respond = self.has_sessions && self.core.contains(&node_index);
+        let must_respond = self.has_sessions && self.core_nodes.contains(&node_index);
         let is_read_only = must_respond && self.world.only_reads(node_index, &call);
         if !self.world.call(node_index, call)? {
             self.on_response(client, &Answer::Refused(Refusal::ShuttingDown));
@@ -135,9 +135,11 @@ impl PhaseRunner<'_> {
         }
         // A real node transfers leadership when its disk stays full. An idle leader writes nothing
         // that would depose it, and would reject every call forever.
-        let stays_full =
+        let disk_stays_full =
             self.phase >= Phase::Liveness && self.world.contract == Contract::ReplicatedLog;
-        if (stays_full || self.world.may_quiesce()) && self.world.nodes[node_index].disk.is_full {
+        if (disk_stays_full || self.world.may_quiesce())
+            && self.world.nodes[node_index].disk.is_full
+        {
             let id = CallId(u64::from(self.call_count) << 16 | OPERATOR_CLIENT);
             self.world.manage(node_index, id, Manage::Transfer(None))?;
         }
@@ -205,7 +207,7 @@ impl PhaseRunner<'_> {
         if !is_opening_session && !should_retry {
             self.workload.answered(client as u32, now, response);
         }
-        let mut delay_nanos = self.client_config.think_time;
+        let mut delay_nanos = self.client_config.think_time_nanos;
         match response {
             Answer::Done(_) if is_opening_session => {
                 self.clients[client].consecutive_rejections = 0;
@@ -213,7 +215,7 @@ impl PhaseRunner<'_> {
             }
             // In the safety phase, any result counts.
             Answer::Done(_) if self.phase > Phase::Safety && !self.workload.is_done(response) => {
-                self.finished_count += 1;
+                self.finished_operation_count += 1;
                 let client_state = &mut self.clients[client];
                 client_state.consecutive_rejections =
                     (client_state.consecutive_rejections + 1).min(6);
@@ -222,7 +224,7 @@ impl PhaseRunner<'_> {
             }
             Answer::Done(_) => {
                 self.clients[client].consecutive_rejections = 0;
-                self.finished_count += 1;
+                self.finished_operation_count += 1;
                 match self.phase {
                     Phase::Liveness => self.clients[client].completed_operations += 1,
                     Phase::Closing => self.on_closing_response(client),
@@ -231,8 +233,8 @@ impl PhaseRunner<'_> {
             }
             Answer::Unknown => {
                 if !is_opening_session && !should_retry {
-                    self.finished_count += 1;
-                    self.unknown_count += 1;
+                    self.finished_operation_count += 1;
+                    self.unknown_outcome_count += 1;
                 }
                 if self.rng.one_in(1, 2) {
                     self.clients[client].node_index = self.pick_node();
@@ -252,19 +254,19 @@ impl PhaseRunner<'_> {
                     (client_state.consecutive_rejections + 1).min(6);
                 delay_nanos =
                     delay_nanos.max((5 * NANOS_PER_MS) << client_state.consecutive_rejections);
-                let hint = match refusal {
-                    Refusal::NotLeader(hint) => *hint,
+                let leader_hint = match refusal {
+                    Refusal::NotLeader(leader_hint) => *leader_hint,
                     _ => None,
                 };
-                self.clients[client].node_index = self.follow_hint(hint);
+                self.clients[client].node_index = self.follow_hint(leader_hint);
             }
         }
         self.schedule_client(client, delay_nanos);
     }
 
-    fn follow_hint(&mut self, hint: Option<NodeId>) -> usize {
+    fn follow_hint(&mut self, leader_hint: Option<NodeId>) -> usize {
         // The hinted leader may be outside the core and broken, so occasionally try another node.
-        match hint.and_then(|node| self.world.members.position(node)) {
+        match leader_hint.and_then(|node| self.world.members.position(node)) {
             Some(node_index) if self.rng.one_in(3, 4) => node_index,
             _ => self.pick_node(),
         }
@@ -281,7 +283,7 @@ impl PhaseRunner<'_> {
         self.phase = Phase::Closing;
         let bodies = self.workload.closing();
         for body in bodies.iter().rev() {
-            let node_indexes = self.core.iter().rev();
+            let node_indexes = self.core_nodes.iter().rev();
             self.closing_calls
                 .extend(node_indexes.map(|node_index| (*node_index, body.clone())));
         }
@@ -301,7 +303,7 @@ impl PhaseRunner<'_> {
                 self.clients[0].node_index = *node_index;
                 self.schedule_client(0, NANOS_PER_MS);
             }
-            None if self.operator.is_some() => self.await_members(),
+            None if self.operator.is_some() => self.begin_catching_up(),
             None => self.phase = Phase::Finished,
         }
     }

@@ -61,7 +61,7 @@ pub(in crate::sim) fn choose_core(
         let smaller_core: Vec<_> = core_nodes
             .iter()
             .copied()
-            .filter(|other| *other != node_index)
+            .filter(|other_index| *other_index != node_index)
             .collect();
         if has_quorums(&smaller_core) {
             core_nodes = smaller_core;
@@ -104,7 +104,7 @@ impl PhaseRunner<'_> {
     pub(super) fn on_operator_response(
         &mut self,
         id: CallId,
-        reply: &Answer,
+        response: &Answer,
     ) -> Result<(), Violation> {
         let Some(operator) = self
             .operator
@@ -115,10 +115,10 @@ impl PhaseRunner<'_> {
         };
         let kind = operator.kind;
         let effect = with_view(&*self.world, &mut |view| {
-            operator.on_response(view, id, reply)
+            operator.on_response(view, id, response)
         });
         if effect.is_settled
-            && let Answer::Done(body) = reply
+            && let Answer::Done(body) = response
         {
             let change_index = Index::take(&mut Decoder::new(body.clone())).unwrap_or_default();
             // The response for shards is the sum of their indexes.
@@ -244,7 +244,7 @@ impl PhaseRunner<'_> {
             .operator
             .as_ref()
             .is_some_and(|operator| operator.kind == NodeKind::Shards);
-        let mut serving_nodes = self.core.clone();
+        let mut serving_nodes = self.core_nodes.clone();
         with_view(&*self.world, &mut |view| {
             serving_nodes.retain(|node_index| match has_shards {
                 true => view.is_member_everywhere(*node_index),
@@ -252,7 +252,7 @@ impl PhaseRunner<'_> {
             });
         });
         if !serving_nodes.is_empty() {
-            self.core = serving_nodes;
+            self.core_nodes = serving_nodes;
         }
         Ok(())
     }
@@ -279,7 +279,7 @@ impl PhaseRunner<'_> {
     }
 
     /// Called once the clients are served. Every running member must now reach the commit index.
-    pub(super) fn await_members(&mut self) {
+    pub(super) fn begin_catching_up(&mut self) {
         self.phase = Phase::CatchingUp;
         self.catch_up_targets = with_view(&*self.world, &mut |view| {
             let newest_rosters = view.newest_rosters();
@@ -294,25 +294,25 @@ impl PhaseRunner<'_> {
     fn describe_lagging_member(&self) -> Option<String> {
         with_view(&*self.world, &mut |view| {
             for newest_roster in view.newest_rosters() {
-                let target = self
+                let target_index = self
                     .catch_up_targets
                     .iter()
                     .find(|(log, _)| *log == newest_roster.log);
-                let target = target.map_or(Index::ZERO, |(_, index)| *index);
+                let target_index = target_index.map_or(Index::ZERO, |(_, index)| *index);
                 for (node_index, node) in view.nodes.iter().enumerate() {
                     let own_roster = node
                         .rosters
                         .iter()
                         .find(|own_roster| own_roster.log == newest_roster.log);
                     if let Some(own_roster) =
-                        own_roster.filter(|own_roster| own_roster.committed < target)
+                        own_roster.filter(|own_roster| own_roster.committed < target_index)
                         && view.is_member(node_index, newest_roster)
                     {
                         let (node, log, commit_index) =
                             (node.id, own_roster.log, own_roster.committed);
                         return Some(format!(
                             "node {node} is a running member of log {log}, and stays at {commit_index} \
-                             although {target} is committed"
+                             although {target_index} is committed"
                         ));
                     }
                 }

@@ -37,6 +37,7 @@ use bytes::Bytes;
 /// in a crash. After a restart, a commit counts only once it is delivered again or the resource's
 /// checkpoint is restored. An abort counts until the node is in doubt again or its disk is wiped.
 #[derive(Clone, Debug, Default)]
+#[doc(alias = "CommitVocabulary")]
 pub struct CommitWords {
     last_token: u64,
     /// The node at which each pending request waits.
@@ -51,7 +52,7 @@ pub struct CommitWords {
     locked_transactions: SortedSet<(Transaction, NodeId)>,
     blocked_transactions: SortedSet<(Transaction, NodeId)>,
     damaged_transactions: SortedSet<(Transaction, NodeId)>,
-    replies: Vec<(NodeId, Request)>,
+    pending_replies: Vec<(NodeId, Request)>,
 }
 
 fn parse_outcome(word: &str) -> Result<Outcome, String> {
@@ -90,43 +91,45 @@ impl CommitWords {
         Token(self.last_token)
     }
 
-    fn find_transaction(&self, name: &str) -> Result<Transaction, String> {
-        let transaction = self.transaction_by_name.get(name).copied();
-        transaction.ok_or_else(|| format!("`{name}` has not begun"))
+    fn find_transaction(&self, transaction_name: &str) -> Result<Transaction, String> {
+        let transaction = self.transaction_by_name.get(transaction_name).copied();
+        transaction.ok_or_else(|| format!("`{transaction_name}` has not begun"))
     }
 
     fn parse_begin(
         &mut self,
         node: &str,
-        name: &str,
+        transaction_name: &str,
         participants: &[&str],
     ) -> Result<(NodeId, Request), String> {
         let node = parse_node(node)?;
         let mut work = Vec::new();
         for participant in participants {
-            let (at_node, vote_word) = participant.split_once(':').unwrap_or((participant, "yes"));
+            let (participant_name, vote_word) =
+                participant.split_once(':').unwrap_or((participant, "yes"));
             if vote_word != "later" && parse_vote(vote_word.as_bytes()).is_none() {
                 return Err(format!(
                     "`{vote_word}` is not a vote; write yes, no, readonly or later"
                 ));
             }
             work.push((
-                parse_node(at_node)?,
+                parse_node(participant_name)?,
                 Bytes::copy_from_slice(vote_word.as_bytes()),
             ));
         }
         let token = self.new_token(node);
-        self.name_by_token.insert(token, name.to_string());
+        self.name_by_token
+            .insert(token, transaction_name.to_string());
         Ok((node, Request::Begin { token, work }))
     }
 
     fn parse_vote_step(
         &mut self,
         node: &str,
-        name: &str,
+        transaction_name: &str,
         vote_word: &str,
     ) -> Result<(NodeId, Request), String> {
-        let (transaction, node) = self.parse_key(node, name)?;
+        let (transaction, node) = self.parse_transaction_and_node(node, transaction_name)?;
         let vote = parse_vote(vote_word.as_bytes())
             .ok_or_else(|| format!("`{vote_word}` is not a vote"))?;
         if !matches!(vote, Vote::Yes { .. }) {
@@ -145,7 +148,7 @@ impl CommitWords {
             |node: &str, request: Result<Request, String>| Ok((parse_node(node)?, request?));
         Some(match words {
             ["begin", node, name, participants @ ..] => self.parse_begin(node, name, participants),
-            ["vote", node, name, word] => self.parse_vote_step(node, name, word),
+            ["vote", node, name, vote_word] => self.parse_vote_step(node, name, vote_word),
             ["abort", node, name] => request_at(
                 node,
                 transaction_named(name).map(|transaction| Request::Abort { transaction }),
@@ -155,9 +158,9 @@ impl CommitWords {
                 let token = self.new_token(node);
                 Ok((node, Request::Inquire { token, transaction }))
             }),
-            ["decide", node, name, word] => {
+            ["decide", node, name, outcome_word] => {
                 let request = transaction_named(name).and_then(|transaction| {
-                    let outcome = parse_outcome(word)?;
+                    let outcome = parse_outcome(outcome_word)?;
                     Ok(Request::DecideByHand {
                         transaction,
                         outcome,
@@ -187,7 +190,7 @@ impl CommitWords {
         self.blocked_transactions.remove(&(transaction, node));
         self.outcomes.insert((transaction, node), outcome);
         let kept = Kept::Log;
-        self.replies
+        self.pending_replies
             .push((node, Request::Done { transaction, kept }));
     }
 
@@ -198,11 +201,14 @@ impl CommitWords {
 
     fn expect_outcome(
         &self,
-        name: &str,
+        transaction_name: &str,
         outcome_word: &str,
         at_node: Option<NodeId>,
     ) -> Result<(), String> {
-        let (transaction, outcome) = (self.find_transaction(name)?, parse_outcome(outcome_word)?);
+        let (transaction, outcome) = (
+            self.find_transaction(transaction_name)?,
+            parse_outcome(outcome_word)?,
+        );
         let outcomes = self
             .outcomes
             .iter()
@@ -222,8 +228,12 @@ impl CommitWords {
         ensure(has_outcome, "no node was told anything that still counts")
     }
 
-    fn expect_no_outcome(&self, name: &str, at_node: Option<NodeId>) -> Result<(), String> {
-        let transaction = self.find_transaction(name)?;
+    fn expect_no_outcome(
+        &self,
+        transaction_name: &str,
+        at_node: Option<NodeId>,
+    ) -> Result<(), String> {
+        let transaction = self.find_transaction(transaction_name)?;
         let mut outcomes = self
             .outcomes
             .iter()
@@ -239,8 +249,12 @@ impl CommitWords {
         }
     }
 
-    fn parse_key(&self, node: &str, name: &str) -> Result<(Transaction, NodeId), String> {
-        Ok((self.find_transaction(name)?, parse_node(node)?))
+    fn parse_transaction_and_node(
+        &self,
+        node: &str,
+        transaction_name: &str,
+    ) -> Result<(Transaction, NodeId), String> {
+        Ok((self.find_transaction(transaction_name)?, parse_node(node)?))
     }
 }
 
@@ -289,7 +303,7 @@ where
                 }
                 let transaction = *transaction;
                 let reply = vote.map(|vote| (node, Request::Vote { transaction, vote }));
-                self.replies.extend(reply);
+                self.pending_replies.extend(reply);
             }
             Event::Recovered { transaction, .. } => {
                 self.locked_transactions.insert((*transaction, node));
@@ -321,19 +335,19 @@ where
                 self.damaged_transactions.insert((*transaction, node));
             }
             Event::Restore { .. } => {
-                for key in self
+                for transaction_and_node in self
                     .earlier_commits
                     .iter()
                     .filter(|(_, at_node)| *at_node == node)
                 {
-                    self.outcomes.insert(*key, Outcome::Commit);
+                    self.outcomes.insert(*transaction_and_node, Outcome::Commit);
                 }
             }
         }
     }
 
     fn replies(&mut self) -> Vec<(NodeId, A::Request)> {
-        core::mem::take(&mut self.replies)
+        core::mem::take(&mut self.pending_replies)
     }
 
     fn crashed(&mut self, node: NodeId) {
@@ -347,10 +361,10 @@ where
     fn restarted(&mut self, node: NodeId) {
         let earlier_commits = &mut self.earlier_commits;
         earlier_commits.retain(|(_, at_node)| *at_node != node);
-        self.outcomes.retain(|key, outcome| {
-            let is_rebuilt = key.1 == node && *outcome == Outcome::Commit;
+        self.outcomes.retain(|transaction_and_node, outcome| {
+            let is_rebuilt = transaction_and_node.1 == node && *outcome == Outcome::Commit;
             if is_rebuilt {
-                earlier_commits.insert(*key);
+                earlier_commits.insert(*transaction_and_node);
             }
             !is_rebuilt
         });
@@ -362,23 +376,25 @@ where
     }
 
     fn expect(&self, words: &[&str]) -> Option<Result<(), String>> {
-        let expect_in =
-            |set: &SortedSet<_>, node: &str, name: &str, is_expected: bool, error: &str| {
-                let key = self.parse_key(node, name)?;
-                ensure(set.contains(&key) == is_expected, error)
-            };
+        let expect_in = |transactions: &SortedSet<_>,
+                         node: &str,
+                         name: &str,
+                         is_expected: bool,
+                         error: &str| {
+            let key = self.parse_transaction_and_node(node, name)?;
+            ensure(transactions.contains(&key) == is_expected, error)
+        };
         Some(match words {
-            ["outcome", name, word] => self.expect_outcome(name, word, None),
-            ["outcome", name, word, "at", node] => {
-                parse_node(node).and_then(|node| self.expect_outcome(name, word, Some(node)))
-            }
+            ["outcome", name, outcome_word] => self.expect_outcome(name, outcome_word, None),
+            ["outcome", name, outcome_word, "at", node] => parse_node(node)
+                .and_then(|node| self.expect_outcome(name, outcome_word, Some(node))),
             ["no", "outcome", name] => self.expect_no_outcome(name, None),
             ["no", "outcome", name, "at", node] => {
                 parse_node(node).and_then(|node| self.expect_no_outcome(name, Some(node)))
             }
-            ["answer", node, word] => {
+            ["answer", node, expected_response] => {
                 parse_node(node).and_then(|node| match self.last_response.get(&node) {
-                    Some(last_response) if last_response == word => Ok(()),
+                    Some(last_response) if last_response == expected_response => Ok(()),
                     Some(last_response) => Err(format!("the last response was: {last_response}")),
                     None => Err("it was told nothing".to_string()),
                 })

@@ -34,8 +34,10 @@ pub enum GoldenError {
         /// The first line that differs, counted from the line after `----`.
         line: usize,
         /// The expected line.
+        #[doc(alias = "expected")]
         was: String,
         /// The actual line.
+        #[doc(alias = "actual")]
         is: String,
     },
 }
@@ -45,6 +47,7 @@ pub enum GoldenError {
 ///
 /// # Errors
 /// If the file cannot be read, the scenario fails, or the transcript differs.
+#[doc(alias = "check_golden_file")]
 pub fn golden(
     file: &Path,
     should_update: bool,
@@ -74,14 +77,19 @@ pub fn golden(
         .lines()
         .count()
         .max(actual_transcript.lines().count());
-    let first_difference = (0..line_count)
+    let first_differing_line = (0..line_count)
         .find(|i| expected_transcript.lines().nth(*i) != actual_transcript.lines().nth(*i))
         .unwrap_or(0);
-    let differing_line =
-        |text: &str| String::from(text.lines().nth(first_difference).unwrap_or("(nothing)"));
+    let differing_line = |text: &str| {
+        String::from(
+            text.lines()
+                .nth(first_differing_line)
+                .unwrap_or("(nothing)"),
+        )
+    };
     Err(GoldenError::Changed {
         file: file_name(),
-        line: first_difference + 1,
+        line: first_differing_line + 1,
         was: differing_line(expected_transcript),
         is: differing_line(&actual_transcript),
     })

@@ -6,9 +6,10 @@ use alloc::{string::String, vec::Vec};
 /// strings their `b`. Ballots become `round.node` (plus the boot number after a restart), instances
 /// `key@version`, transactions `coordinator:boot:sequence`, and terms and members plain numbers.
 #[must_use]
+#[doc(alias = "simplify_debug_text")]
 pub fn plain(text: &str) -> String {
     let text = strip_wrappers(text);
-    let text = rewrite(&text, "Ballot { round: ", |fields| {
+    let text = rewrite_structs(&text, "Ballot { round: ", |fields| {
         let mut parts = fields.split(", ");
         let round = parts.next()?;
         let node = parts.next()?.strip_prefix("node: ")?;
@@ -17,29 +18,29 @@ pub fn plain(text: &str) -> String {
             boot => Some(alloc::format!("{round}.{node}.{boot}")),
         }
     });
-    let text = rewrite(&text, "Epoch { round: ", |fields| {
+    let text = rewrite_structs(&text, "Epoch { round: ", |fields| {
         let (round, owner) = fields.split_once(", owner: ")?;
         (owner == "0").then(|| String::from(round))
     });
-    let text = rewrite(&text, "Member { node: ", |fields| {
+    let text = rewrite_structs(&text, "Member { node: ", |fields| {
         let (node, rest) = fields.split_once(", ")?;
         (rest == "disk: DiskId(0), context: \"\"").then(|| String::from(node))
     });
-    let text = rewrite(&text, "Instance { key: ", |fields| {
+    let text = rewrite_structs(&text, "Instance { key: ", |fields| {
         let (key, version) = fields.split_once(", version: ")?;
         Some(alloc::format!("{}@{version}", key.trim_matches('"')))
     });
-    let text = rewrite(&text, "Transaction { coordinator: ", |fields| {
+    let text = rewrite_structs(&text, "Transaction { coordinator: ", |fields| {
         let (coordinator, rest) = fields.split_once(", boot: ")?;
         let (boot, sequence) = rest.split_once(", sequence: ")?;
         Some(alloc::format!("{coordinator}:{boot}:{sequence}"))
     });
-    let text = name_lowest_ballots(&text.replace("Some(", "("));
+    let text = replace_lowest_ballots_with_none(&text.replace("Some(", "("));
     text.replace(" { ", " ").replace(" }", "")
 }
 
 /// Replaces the lowest ballot or epoch, `0.0`, by `none`. Quoted values stay as they are.
-fn name_lowest_ballots(text: &str) -> String {
+fn replace_lowest_ballots_with_none(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut is_quoted = false;
     for part in text.split_inclusive('"') {
@@ -69,11 +70,13 @@ fn strip_wrappers(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     // For every open parenthesis, whether it belongs to a wrapper.
-    let mut open_parens: Vec<bool> = Vec::new();
+    let mut is_wrapper_by_open_paren: Vec<bool> = Vec::new();
     while let Some(c) = rest.chars().next() {
         let starts_word = !out.ends_with(|c: char| c.is_alphanumeric());
-        if starts_word && let Some(wrapper) = WRAPPERS.iter().find(|w| rest.starts_with(**w)) {
-            open_parens.push(true);
+        if starts_word
+            && let Some(wrapper) = WRAPPERS.iter().find(|prefix| rest.starts_with(**prefix))
+        {
+            is_wrapper_by_open_paren.push(true);
             rest = &rest[wrapper.len()..];
             continue;
         }
@@ -83,8 +86,8 @@ fn strip_wrappers(text: &str) -> String {
         }
         rest = &rest[c.len_utf8()..];
         match c {
-            '(' => open_parens.push(false),
-            ')' if open_parens.pop() == Some(true) => continue,
+            '(' => is_wrapper_by_open_paren.push(false),
+            ')' if is_wrapper_by_open_paren.pop() == Some(true) => continue,
             _ => {}
         }
         out.push(c);
@@ -93,7 +96,11 @@ fn strip_wrappers(text: &str) -> String {
 }
 
 /// Replaces every `prefix … }` by the result of `replace_fields` for the enclosed text.
-fn rewrite(text: &str, prefix: &str, replace_fields: impl Fn(&str) -> Option<String>) -> String {
+fn rewrite_structs(
+    text: &str,
+    prefix: &str,
+    replace_fields: impl Fn(&str) -> Option<String>,
+) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(offset) = rest.find(prefix) {

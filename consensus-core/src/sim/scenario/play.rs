@@ -29,6 +29,7 @@ pub trait Words<A: Algorithm>: Default {
     /// Parses a step as an application request at a node. `None` if it is not one.
     fn request(&mut self, words: &[&str]) -> Option<Result<(NodeId, A::Request), String>>;
     /// Delivers an event to the application at `node`.
+    #[doc(alias = "on_event")]
     fn told(&mut self, node: NodeId, event: &A::Event);
     /// Requests that the applications make automatically in response to events.
     fn replies(&mut self) -> Vec<(NodeId, A::Request)> {
@@ -47,6 +48,7 @@ pub trait Words<A: Algorithm>: Default {
     /// Checks the words after `expect`. `None` if this contract does not know them.
     fn expect(&self, words: &[&str]) -> Option<Result<(), String>>;
     /// The number of pending requests.
+    #[doc(alias = "pending_request_count")]
     fn waiting(&self) -> usize;
 }
 
@@ -56,8 +58,10 @@ pub struct Transcript {
     /// The first comment line.
     pub title: String,
     /// The number of nodes.
+    #[doc(alias = "node_count")]
     pub nodes: u16,
     /// Every step and its consequences.
+    #[doc(alias = "events")]
     pub happenings: Vec<TraceEvent>,
 }
 
@@ -74,9 +78,14 @@ impl fmt::Display for Transcript {
         for event in &self.happenings {
             match (&event.what, event.node) {
                 (What::Note(text), _) => writeln!(f, "> {text}")?,
-                (kind, NodeId(0)) => writeln!(f, "     {}", plain(&kind.to_string()))?,
-                (kind, node) => {
-                    writeln!(f, "  {}  {}", trace::name(node), plain(&kind.to_string()))?;
+                (event_kind, NodeId(0)) => writeln!(f, "     {}", plain(&event_kind.to_string()))?,
+                (event_kind, node) => {
+                    writeln!(
+                        f,
+                        "  {}  {}",
+                        trace::name(node),
+                        plain(&event_kind.to_string())
+                    )?;
                 }
             }
         }
@@ -118,14 +127,16 @@ pub fn play_with<A: Algorithm, W: Words<A>>(
 #[must_use]
 pub fn script(text: &str) -> &str {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let mut end = 0;
+    let mut script_len = 0;
     for line in text.split_inclusive('\n') {
         // Match exactly four dashes. A longer row fails as an unknown step, instead of silently
         // cutting off the script.
         if line.trim_end() == "----" {
-            return text[..end].strip_suffix('\n').unwrap_or(&text[..end]);
+            return text[..script_len]
+                .strip_suffix('\n')
+                .unwrap_or(&text[..script_len]);
         }
-        end += line.len();
+        script_len += line.len();
     }
     text
 }
@@ -133,6 +144,7 @@ pub fn script(text: &str) -> &str {
 /// The lines of `text` that cannot be parsed, because they name unknown steps, options, message
 /// kinds or nodes. Nothing is run, so a scenario without such lines may still fail.
 #[must_use]
+#[doc(alias = "syntax_errors")]
 pub fn unreadable<A: Algorithm, W: Words<A>>(
     text: &str,
     configure: &Configure<'_, A::Options>,

@@ -76,14 +76,27 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
         let step =
             step::parse(line).map_err(|reason| self.error(self.line_number, line, reason))?;
         let result = match (&mut self.cluster, step.clone()) {
-            (_, Step::Algorithm(names)) if !names.iter().any(|name| name == A::NAME) => {
+            (_, Step::Algorithm(algorithm_names))
+                if !algorithm_names.iter().any(|name| name == A::NAME) =>
+            {
                 Err(alloc::format!("this is played on {}", A::NAME))
             }
             (None, Step::Algorithm(_)) => return Ok(()),
             (Some(_), Step::Algorithm(_)) => Err("this step belongs before `nodes`".to_string()),
-            (None, Step::Nodes { count, options }) => {
-                let new_cluster =
-                    ScenarioCluster::new(count, &options, self.configure, line, self.watch.take());
+            (
+                None,
+                Step::Nodes {
+                    count: node_count,
+                    options,
+                },
+            ) => {
+                let new_cluster = ScenarioCluster::new(
+                    node_count,
+                    &options,
+                    self.configure,
+                    line,
+                    self.watch.take(),
+                );
                 new_cluster.map(|cluster| self.cluster = Some(cluster))
             }
             (None, _) => Err("the first step is `nodes N`".to_string()),
@@ -107,6 +120,7 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
 
     /// The time until the next event, or `None` if there is none.
     #[must_use]
+    #[doc(alias = "time_until_next_event")]
     pub fn idle(&self) -> Option<Duration> {
         self.cluster.as_ref()?.time_until_next_event()
     }
@@ -126,6 +140,7 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
 
     /// Whether the link from `from` to `to` is open.
     #[must_use]
+    #[doc(alias = "is_link_open")]
     pub fn is_open(&self, from: NodeId, to: NodeId) -> bool {
         let cluster = self.cluster.as_ref();
         cluster.is_some_and(|cluster| cluster.is_open(from, to))

@@ -105,10 +105,10 @@ pub(super) enum Step {
     Restart(NodeSelector),
     Wipe(NodeId),
     Reclaim(NodeId),
-    /// The host of `at` reports that `lost` has missed its liveness probes.
+    /// The host of `observer` reports that `unreachable_node` has missed its liveness probes.
     ReportUnreachable {
-        lost: NodeId,
-        at: NodeId,
+        unreachable_node: NodeId,
+        observer: NodeId,
     },
     Tick {
         timer: String,
@@ -167,7 +167,7 @@ impl Step {
 
 pub(super) fn parse(line: &str) -> Result<Step, String> {
     let words: Vec<&str> = line.split_whitespace().collect();
-    let rest = |from: usize| words.get(from..).unwrap_or_default().join(" ");
+    let text_from_word = |from: usize| words.get(from..).unwrap_or_default().join(" ");
     Ok(match words.as_slice() {
         ["algorithm", names @ ..] => {
             Step::Algorithm(names.iter().map(|name| (*name).to_string()).collect())
@@ -196,7 +196,7 @@ pub(super) fn parse(line: &str) -> Result<Step, String> {
         ["seed", seed] => Step::Seed(parse_number(seed, "seed")?),
         ["pass", duration] => Step::Pass(parse_duration(duration)?),
         ["delay", links, duration] => Step::Delay(parse_link(links)?, parse_duration(duration)?),
-        ["lose", links, share] => Step::Lose(parse_link(links)?, parse_rate(share)?),
+        ["lose", links, loss_rate] => Step::Lose(parse_link(links)?, parse_rate(loss_rate)?),
         ["cut", links] => Step::Cut(parse_link(links)?),
         ["mend", links] => Step::Mend(parse_link(links)?),
         ["isolate", node] => Step::Cut(parse_link(&format!("{node}-*"))?),
@@ -205,8 +205,8 @@ pub(super) fn parse(line: &str) -> Result<Step, String> {
         ["pause", target] => Step::Pause(parse_selector(target)?),
         ["resume", target] => Step::Resume(parse_selector(target)?),
         [verb, "message", id] if parse_action(verb).is_some() => {
-            let verb = parse_action(verb).unwrap_or(MessageAction::Hold);
-            Step::MessageById(verb, parse_number(id, "message")?)
+            let action = parse_action(verb).unwrap_or(MessageAction::Hold);
+            Step::MessageById(action, parse_number(id, "message")?)
         }
         ["release", link, ..] => {
             Step::Message(MessageAction::Release, parse_pattern(link, &words[2..])?)
@@ -231,11 +231,11 @@ pub(super) fn parse(line: &str) -> Result<Step, String> {
                 bytes: parse_hex(bytes).ok_or("write bytes as hexadecimal pairs")?,
             }
         }
-        ["sync", node, "up", "to", record] => Step::SyncUpTo(
+        ["sync", node, "up", "to", lsn_text] => Step::SyncUpTo(
             parse_node(node)?,
-            record
+            lsn_text
                 .parse()
-                .map_err(|_| format!("`{record}` is not a record number"))?,
+                .map_err(|_| format!("`{lsn_text}` is not a record number"))?,
         ),
         ["sync", target] => Step::Sync(parse_selector(target)?),
         ["fail-sync", node] => Step::FailSync(parse_node(node)?),
@@ -245,9 +245,9 @@ pub(super) fn parse(line: &str) -> Result<Step, String> {
         ["restart", target] => Step::Restart(parse_selector(target)?),
         ["wipe", node] => Step::Wipe(parse_node(node)?),
         ["reclaim", node] => Step::Reclaim(parse_node(node)?),
-        ["unreachable", lost, "at", observer] => Step::ReportUnreachable {
-            lost: parse_node(lost)?,
-            at: parse_node(observer)?,
+        ["unreachable", unreachable_node, "at", observer] => Step::ReportUnreachable {
+            unreachable_node: parse_node(unreachable_node)?,
+            observer: parse_node(observer)?,
         },
         ["tick", timer, "at", node] => Step::Tick {
             timer: (*timer).to_string(),
@@ -256,8 +256,8 @@ pub(super) fn parse(line: &str) -> Result<Step, String> {
         ["advance", duration] => Step::Advance(parse_duration(duration)?),
         ["heal"] => Step::Heal,
         ["until", "converged"] => Step::UntilConverged,
-        ["until", _, ..] => match parse(&format!("expect {}", rest(1)))? {
-            Step::Expect(expect) => Step::Until(expect),
+        ["until", _, ..] => match parse(&format!("expect {}", text_from_word(1)))? {
+            Step::Expect(expectation) => Step::Until(expectation),
             _ => return Err("`until` wants what `expect` wants".to_string()),
         },
         ["run", duration] => Step::Run(parse_duration(duration)?),
@@ -276,24 +276,25 @@ pub(super) fn parse(line: &str) -> Result<Step, String> {
         ["expect", "disk", node, "no", _, ..] => Step::Expect(Expect::Disk {
             node: parse_node(node)?,
             is_expected: false,
-            text: rest(4),
+            text: text_from_word(4),
         }),
         ["expect", "disk", node, _, ..] => Step::Expect(Expect::Disk {
             node: parse_node(node)?,
             is_expected: true,
-            text: rest(3),
+            text: text_from_word(3),
         }),
         ["expect", "status", node, _, ..] => Step::Expect(Expect::Status {
             node: parse_node(node)?,
-            text: rest(3),
+            text: text_from_word(3),
         }),
         ["expect", "up", node] => Step::Expect(Expect::Up(parse_node(node)?, true)),
         ["expect", "down", node] => Step::Expect(Expect::Up(parse_node(node)?, false)),
         ["expect", "blocked"] => Step::Expect(Expect::Blocked),
         ["expect", "stuck"] => Step::Expect(Expect::Stuck),
-        ["breaks", property, "by", _, ..] => {
-            Step::Breaks((*property).to_string(), Box::new(parse(&rest(3))?))
-        }
+        ["breaks", property, "by", _, ..] => Step::Breaks(
+            (*property).to_string(),
+            Box::new(parse(&text_from_word(3))?),
+        ),
         ["expect", words @ ..] => Step::Expect(Expect::Contract(
             words.iter().map(|word| (*word).to_string()).collect(),
         )),
@@ -309,9 +310,9 @@ fn parse_rate(text: &str) -> Result<Rate, String> {
     fault::rate(text).map_err(|e| e.to_string())
 }
 
-fn parse_number(text: &str, description: &str) -> Result<u64, String> {
+fn parse_number(text: &str, number_kind: &str) -> Result<u64, String> {
     let number = text.parse();
-    number.map_err(|_| format!("`{text}` is not a {description} number"))
+    number.map_err(|_| format!("`{text}` is not a {number_kind} number"))
 }
 
 fn parse_action(word: &str) -> Option<MessageAction> {
@@ -465,7 +466,7 @@ fn parse_selector(text: &str) -> Result<NodeSelector, String> {
     }
 }
 
-fn parse_pattern(link: &str, rest: &[&str]) -> Result<MessagePattern, String> {
+fn parse_pattern(link: &str, kind_and_text_words: &[&str]) -> Result<MessagePattern, String> {
     let (from, to) = link
         .split_once("->")
         .ok_or_else(|| format!("`{link}` is not a link; write a->b, a->* or *->b"))?;
@@ -476,7 +477,7 @@ fn parse_pattern(link: &str, rest: &[&str]) -> Result<MessagePattern, String> {
             parse_node(text).map(Some)
         }
     };
-    let (kind, text) = rest
+    let (kind, text) = kind_and_text_words
         .split_first()
         .map_or((None, String::new()), |(kind, text)| {
             ((*kind != "*").then(|| (*kind).to_string()), text.join(" "))

@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 /// Counts a node's transactions: as `live_count`, those that it still coordinates; as `in_doubt_count`,
 /// those for which it has voted without knowing the outcome.
+#[doc(alias = "TransactionCounter")]
 pub type Count<A> = fn(&A) -> usize;
 
 const FIRST_TRANSACTION: Transaction = first(1);
@@ -108,8 +109,8 @@ pub fn a_resource_that_has_only_read_gets_no_outcome<A: CommitProtocol>(
             // The inquiry is the only message that it receives about the transaction.
             for _ in 0..2 {
                 let mut events = cluster.node(3).events.iter();
-                let unexpected = events.find(|event| !matches!(event, Event::Prepare { .. }));
-                assert_eq!(unexpected, None);
+                let unexpected_event = events.find(|event| !matches!(event, Event::Prepare { .. }));
+                assert_eq!(unexpected_event, None);
                 cluster.crash(3);
                 cluster.settle();
             }

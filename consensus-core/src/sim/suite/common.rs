@@ -10,9 +10,9 @@ use std::println;
 /// Checks safety under faults, progress after healing, and the clients' history. The seeds must
 /// complete 10,000 operations, which takes up to 300 of them. Returns the sum of their counts.
 pub fn seeds_keep_every_guarantee<A: Algorithm>(seeds: Range<u64>) -> Outcome {
-    let sum = hold::<A>(seeds, &Settings::default(), &|_| {});
-    sum.assert_busy(12, 10_000);
-    sum
+    let total_outcome = hold::<A>(seeds, &Settings::default(), &|_| {});
+    total_outcome.assert_busy(12, 10_000);
+    total_outcome
 }
 
 /// The seed determines the whole run.

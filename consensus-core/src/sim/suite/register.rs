@@ -14,8 +14,9 @@ const READ_SCRIPT: &str = "read a k\nuntil converged\nexpect newest k@1 X at a";
 pub fn a_learned_value_counts_after_a_restart_and_a_read_finds_it<
     A: Algorithm<Request = Request, Event = Event>,
 >() {
-    let restart = "crash all\nrestart all\nuntil converged";
-    let text = format!("{CHOOSE_SCRIPT}\n{restart}\nexpect chosen k@1 X at a\n{READ_SCRIPT}");
+    let restart_script = "crash all\nrestart all\nuntil converged";
+    let text =
+        format!("{CHOOSE_SCRIPT}\n{restart_script}\nexpect chosen k@1 X at a\n{READ_SCRIPT}");
     play::<A, RegisterWords>(&text).expect("it survives");
 }
 

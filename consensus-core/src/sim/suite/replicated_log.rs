@@ -62,13 +62,17 @@ pub(super) fn empty_manifest(protocol: &impl Algorithm) -> Manifest {
 
 /// Asserts that no seed has violated a property, and sums their counts.
 fn check_and_sum(outcomes: impl Iterator<Item = Outcome>) -> Outcome {
-    let mut sum = Outcome::default();
+    let mut total_outcome = Outcome::default();
     for outcome in outcomes {
-        let Outcome { seed, drawn, .. } = &outcome;
-        assert_eq!(outcome.violation, None, "seed {seed}: {drawn}");
-        sum.add(&outcome);
+        let Outcome {
+            seed,
+            drawn: config_description,
+            ..
+        } = &outcome;
+        assert_eq!(outcome.violation, None, "seed {seed}: {config_description}");
+        total_outcome.add(&outcome);
     }
-    sum
+    total_outcome
 }
 
 /// Plays the scenarios of [`REPLICATED_LOG`]. `configure` parses their options.
@@ -88,8 +92,8 @@ pub fn members_and_leaders_may_change_under_faults<A: LogProtocol>(
 
 /// `adjust` must make snapshots frequent, and retain no entries for lagging followers.
 pub fn lagging_nodes_catch_up_by_snapshots<A: LogProtocol>(adjust: fn(&mut A::Options)) {
-    let run = |seed| run_with::<A>(seed, &Settings::default(), &adjust, None);
-    let (taken_count, received_count) = check_and_sum((0..100).map(run)).snapshots;
+    let run_seed = |seed| run_with::<A>(seed, &Settings::default(), &adjust, None);
+    let (taken_count, received_count) = check_and_sum((0..100).map(run_seed)).snapshots;
     assert!(
         taken_count > 1_000 && received_count > 60,
         "{taken_count}, {received_count}"
@@ -99,8 +103,8 @@ pub fn lagging_nodes_catch_up_by_snapshots<A: LogProtocol>(adjust: fn(&mut A::Op
 /// From seed 10,000 on, half of the seeds keep only a few entries in memory, or none. Followers,
 /// candidates and restarted nodes then get their entries from the disk.
 pub fn logs_may_be_evicted_from_memory_under_faults<A: LogProtocol>(seeds: Range<u64>) {
-    let sum = hold::<A>(seeds, &Settings::default(), &|_| {});
-    let disk_read_count = sum.checks["evicted entries are on disk"];
+    let total_outcome = hold::<A>(seeds, &Settings::default(), &|_| {});
+    let disk_read_count = total_outcome.checks["evicted entries are on disk"];
     assert!(disk_read_count > 2_000, "only {disk_read_count} reads");
 }
 
@@ -154,27 +158,30 @@ fn check_replacements<A: LogProtocol>(
 
 /// An operator changes members, replaces disks, backs up and restores.
 pub fn any_history_of_members_and_disks_keeps_every_guarantee<A: LogProtocol>(seeds: Range<u64>) {
-    let actions = simulate_seeds(seeds, |_| with_operator::<A>()).operated;
-    for (name, count) in actions.counts() {
-        assert!(count >= 5 || name == "quorum_lost", "{name}: {actions:?}");
+    let action_counts = simulate_seeds(seeds, |_| with_operator::<A>()).operated;
+    for (name, count) in action_counts.counts() {
+        assert!(
+            count >= 5 || name == "quorum_lost",
+            "{name}: {action_counts:?}"
+        );
     }
 }
 
 /// The same with three groups on each machine.
 pub fn any_history_on_hosts_of_groups_keeps_every_guarantee<A: LogProtocol>(seeds: Range<u64>) {
     let seed_count = seeds.end - seeds.start;
-    let actions = simulate_seeds(seeds, |_| with_operator::<A>().with_groups(3)).operated;
+    let action_counts = simulate_seeds(seeds, |_| with_operator::<A>().with_groups(3)).operated;
     assert!(
-        actions.readmitted > seed_count && actions.restored > 0,
-        "{actions:?}"
+        action_counts.readmitted > seed_count && action_counts.restored > 0,
+        "{action_counts:?}"
     );
 }
 
 /// The seed also determines the operator's actions.
 pub fn the_same_seed_takes_the_same_steps_with_an_operator<A: LogProtocol>() {
-    let hash = |seed| simulate(seed, with_operator::<A>()).outcome.trace_hash;
-    let hashes = || [1, 2, 3, 4].map(hash);
-    assert_eq!(hashes(), hashes());
+    let trace_hash_of = |seed| simulate(seed, with_operator::<A>()).outcome.trace_hash;
+    let hash_runs = || [1, 2, 3, 4].map(trace_hash_of);
+    assert_eq!(hash_runs(), hash_runs());
 }
 
 /// The invariants notice a driver that never calls [`Algorithm::set_own_disk`].
@@ -198,7 +205,8 @@ pub fn an_idle_group_costs_next_to_nothing<A: LogProtocol>(
         settle: settle_time,
         ..Laboratory::default()
     };
-    let measure_idle = |prepare| laboratory.idle::<A>(prepare, 10 * settle_time);
+    let measure_idle =
+        |enable_quiescence| laboratory.idle::<A>(enable_quiescence, 10 * settle_time);
     let awake_cost = measure_idle(None).expect("no violation");
     assert!(is_busy(&awake_cost), "{awake_cost:?}");
     let quiescent_cost = measure_idle(Some(|node| node.may_rest(10))).expect("no violation");
@@ -221,7 +229,7 @@ pub fn quiescent_groups_keep_every_guarantee_under_faults<A: LogProtocol>(
     // How often leaders have woken, and how often they have quiesced.
     let wake_and_quiesce_counts = Rc::new([Cell::new(0_u64), Cell::new(0)]);
     check_and_sum((0..400_u64).map(|seed| {
-        let prepare: fn(&mut A) = match seed % 3 {
+        let enable_quiescence: fn(&mut A) = match seed % 3 {
             0 => |node| node.may_rest(0),
             1 => |node| node.may_rest(1),
             _ => |node| node.may_rest(3),
@@ -247,7 +255,9 @@ pub fn quiescent_groups_keep_every_guarantee_under_faults<A: LogProtocol>(
         };
         simulate(
             seed,
-            options.with_adjustment(adjust).with_quiescence(prepare),
+            options
+                .with_adjustment(adjust)
+                .with_quiescence(enable_quiescence),
         )
         .outcome
     }));
@@ -262,7 +272,7 @@ pub fn quiescent_groups_keep_every_guarantee_under_faults<A: LogProtocol>(
 /// The change could remove the node that is about to lead.
 pub fn no_change_begins_during_a_leadership_transfer<A: LogProtocol>() {
     let (mut cluster, leader, target) = start_and_elect::<A>(&A::Options::default());
-    let last_before = log_view(&cluster[leader].protocol).last;
+    let last_index_before = log_view(&cluster[leader].protocol).last;
     let (token, to) = (Token(8), Some(NodeId(target)));
     cluster.ask(leader, Request::TransferLeadership { token, to });
     let (node, disk, context) = (NodeId(4), DiskId::default(), Bytes::new());
@@ -277,7 +287,10 @@ pub fn no_change_begins_during_a_leadership_transfer<A: LogProtocol>() {
         .events
         .iter()
         .filter_map(|event| match event {
-            Event::Rejected { token: id, reason } if *id == Some(token) => Some(reason),
+            Event::Rejected {
+                token: rejected_token,
+                reason,
+            } if *rejected_token == Some(token) => Some(reason),
             _ => None,
         });
     let reasons: Vec<_> = reasons.collect();
@@ -285,7 +298,7 @@ pub fn no_change_begins_during_a_leadership_transfer<A: LogProtocol>() {
         matches!(reasons[..], [Reason::ChangePending { .. }]),
         "{reasons:?}"
     );
-    assert_eq!(log_view(&cluster[leader].protocol).last, last_before);
+    assert_eq!(log_view(&cluster[leader].protocol).last, last_index_before);
 }
 
 /// The token may have been reused by then, and that request would appear to have failed.
@@ -293,7 +306,7 @@ pub fn a_transfer_that_fails_after_it_was_cancelled_is_not_reported<A: LogProtoc
     const TOKEN: Token = Token(7);
     let (token, reason) = (Some(TOKEN), Reason::TransferFailed);
     let rejection = Event::Rejected { token, reason };
-    for (cancels, expected) in [(false, vec![&rejection]), (true, vec![])] {
+    for (cancels, expected_responses) in [(false, vec![&rejection]), (true, vec![])] {
         let (mut cluster, leader, target) = start_and_elect::<A>(&A::Options::default());
         cluster.cut(leader, target);
         let to = Some(NodeId(target));
@@ -308,51 +321,51 @@ pub fn a_transfer_that_fails_after_it_was_cancelled_is_not_reported<A: LogProtoc
             Event::Rejected { token, .. } => *token == Some(TOKEN),
             _ => false,
         });
-        assert_eq!(responses.collect::<Vec<_>>(), expected);
+        assert_eq!(responses.collect::<Vec<_>>(), expected_responses);
     }
 }
 
 /// The leader, disks, followers and applications share one allocation per batch.
 ///
-/// `group` has three nodes that retain no entries after a snapshot, and node 1 leads once it has
-/// settled. `counters` returns the allocations, reallocations and allocated bytes of the process,
+/// `cluster` has three nodes that retain no entries after a snapshot, and node 1 leads once it has
+/// settled. `read_allocation_counters` returns the allocations, reallocations and allocated bytes of the process,
 /// so this must be the only test of its program.
 pub fn a_batch_of_any_size_is_one_allocation<A: LogProtocol>(
-    mut group: Bare<A>,
+    mut cluster: Bare<A>,
     heartbeat_timer: A::Timer,
-    counters: fn() -> [usize; 3],
+    read_allocation_counters: fn() -> [usize; 3],
 ) {
-    const BATCHES: usize = 512;
+    const BATCH_COUNT: usize = 512;
     const PAYLOAD: [u8; 64] = [1; 64];
     let (leader, nodes) = (NodeId(1), [1, 2, 3].map(NodeId));
-    group.settle(|_, _| None);
-    assert_eq!(group.protocol(leader).leader(), Some(leader));
-    let mut last_index = log_view(group.protocol(leader)).last;
+    cluster.settle(|_, _| None);
+    assert_eq!(cluster.protocol(leader).leader(), Some(leader));
+    let mut last_index = log_view(cluster.protocol(leader)).last;
     let mut measure = |batch_len: usize| {
         let mut batch = Commands::default();
         (0..batch_len).for_each(|_| batch.push(&PAYLOAD));
-        let batches: Vec<_> = (0..BATCHES).map(|_| batch.clone()).collect();
-        let (token, counters_before) = (None, counters());
+        let batches: Vec<_> = (0..BATCH_COUNT).map(|_| batch.clone()).collect();
+        let (token, counters_before) = (None, read_allocation_counters());
         for commands in batches {
-            group.input(leader, Input::Request(Request::Propose { token, commands }));
-            group.settle(|_, _| None);
+            cluster.input(leader, Input::Request(Request::Propose { token, commands }));
+            cluster.settle(|_, _| None);
         }
-        let counters_after = counters();
+        let counters_after = read_allocation_counters();
         // Spread the commit index and compact the logs, as on long-running nodes.
-        last_index.0 += (BATCHES * batch_len) as u64;
+        last_index.0 += (BATCH_COUNT * batch_len) as u64;
         for node in nodes {
-            group.input(node, Input::Timer(heartbeat_timer));
+            cluster.input(node, Input::Timer(heartbeat_timer));
         }
-        group.settle(|_, _| None);
+        cluster.settle(|_, _| None);
         for node in nodes {
-            let manifest = Box::new(empty_manifest(group.protocol(node)));
+            let manifest = Box::new(empty_manifest(cluster.protocol(node)));
             assert_eq!(manifest.index, last_index, "node {node}");
-            group.input(node, Input::Request(Request::SnapshotTaken(manifest)));
-            group.settle(|_, _| None);
-            let durable_lsn = group.durable(node);
-            group.input(node, Input::Reclaim(durable_lsn));
+            cluster.input(node, Input::Request(Request::SnapshotTaken(manifest)));
+            cluster.settle(|_, _| None);
+            let durable_lsn = cluster.durable(node);
+            cluster.input(node, Input::Reclaim(durable_lsn));
         }
-        group.settle(|_, _| None);
+        cluster.settle(|_, _| None);
         [0, 1, 2].map(|counter| counters_after[counter] - counters_before[counter])
     };
     // Let the reused buffers grow first.
@@ -361,11 +374,11 @@ pub fn a_batch_of_any_size_is_one_allocation<A: LogProtocol>(
     for batch_len in [1, 4, 64, 256] {
         let [_, [allocations, reallocations, bytes], repeat_counts] =
             [batch_len; 3].map(&mut measure);
-        assert_eq!(allocations, BATCHES, "{batch_len}");
-        assert!(reallocations <= BATCHES, "{batch_len}");
+        assert_eq!(allocations, BATCH_COUNT, "{batch_len}");
+        assert!(reallocations <= BATCH_COUNT, "{batch_len}");
         // A run stores the end offsets of its commands after their bytes.
         let run_bytes = batch_len * (PAYLOAD.len() + 8) + 80;
-        assert!(bytes <= BATCHES * run_bytes, "{batch_len}");
+        assert!(bytes <= BATCH_COUNT * run_bytes, "{batch_len}");
         assert_eq!(
             (allocations, bytes),
             (repeat_counts[0], repeat_counts[2]),
@@ -382,8 +395,8 @@ pub fn a_deposed_leader_ends_its_calls_in_an_idle_group<A: LogProtocol>() {
     let mut world =
         World::<A>::new(1, members, A::Options::default(), config).expect("valid options");
     let run_for_five_seconds = |world: &mut World<A>| {
-        let end = world.now() + Duration::from_secs(5);
-        while world.next().is_some_and(|event_at| event_at <= end) {
+        let end_time = world.now() + Duration::from_secs(5);
+        while world.next().is_some_and(|event_at| event_at <= end_time) {
             world.step().expect("no violation");
         }
     };

@@ -18,6 +18,7 @@ const MIB: usize = 1 << 20;
 /// A leader that has offered a snapshot to a follower. The test plays the driver, which moves the
 /// bytes. The third node has no link to the follower.
 #[non_exhaustive]
+#[doc(alias = "SnapshotTransfer")]
 pub struct Transfer<A: LogProtocol> {
     /// The three nodes.
     pub cluster: Cluster<A>,
@@ -26,6 +27,7 @@ pub struct Transfer<A: LogProtocol> {
     /// The receiver, which has missed all commands.
     pub follower: u16,
     /// The snapshot that was offered first.
+    #[doc(alias = "first_snapshot")]
     pub first: Manifest,
 }
 
@@ -69,8 +71,8 @@ impl<A: LogProtocol> Transfer<A> {
     }
 
     /// Commits `count` commands of `command_bytes` each, and takes a snapshot at the leader.
-    pub fn commit(&mut self, count: u32, command_bytes: usize) -> Manifest {
-        for _ in 0..count {
+    pub fn commit(&mut self, command_count: u32, command_bytes: usize) -> Manifest {
+        for _ in 0..command_count {
             let (token, commands) = (None, Commands::one(&vec![0; command_bytes]));
             self.request(Request::Propose { token, commands });
             self.cluster.run(HEARTBEAT_INTERVAL / 10);
@@ -119,10 +121,14 @@ impl<A: LogProtocol> Transfer<A> {
         }
     }
 
-    /// Reports that the first snapshot has arrived up to the offset `bytes`.
-    pub fn progress(&mut self, bytes: u64) {
+    /// Reports that the first snapshot has arrived up to the offset `offset`.
+    pub fn progress(&mut self, offset: u64) {
         let (peer, id) = (NodeId(self.follower), self.first.id);
-        self.request(Request::SnapshotProgress { peer, id, bytes });
+        self.request(Request::SnapshotProgress {
+            peer,
+            id,
+            bytes: offset,
+        });
     }
 
     /// Reports that the transfer of the first snapshot has failed.
@@ -202,25 +208,28 @@ pub fn a_slow_snapshot_does_not_make_the_leaders_log_grow_for_ever<A: LogProtoco
 ) {
     let mut transfer = Transfer::<A>::start(options, 0);
     transfer.disconnect();
-    let (mut retained_entries, mut retained_bytes) = (Vec::new(), Vec::new());
+    let (mut retained_entry_counts, mut retained_bytes) = (Vec::new(), Vec::new());
     for offset in 1..=10 {
         let newest_snapshot = transfer.commit(4, MIB);
         transfer.progress(offset);
         let log = transfer.log(transfer.leader);
-        retained_entries.push(newest_snapshot.index.0 - log.base.0);
+        retained_entry_counts.push(newest_snapshot.index.0 - log.base.0);
         retained_bytes.push(log.bytes);
     }
-    let retaining_rounds = retained_entries
+    let retaining_round_count = retained_entry_counts
         .iter()
         .take_while(|count| **count > 0)
         .count();
-    assert!((3..=5).contains(&retaining_rounds), "{retained_entries:?}");
-    assert_eq!(
-        retained_entries[retaining_rounds..].iter().max(),
-        Some(&0),
-        "{retained_entries:?}"
+    assert!(
+        (3..=5).contains(&retaining_round_count),
+        "{retained_entry_counts:?}"
     );
-    let peak_bytes = retained_bytes[retaining_rounds - 1];
+    assert_eq!(
+        retained_entry_counts[retaining_round_count..].iter().max(),
+        Some(&0),
+        "{retained_entry_counts:?}"
+    );
+    let peak_bytes = retained_bytes[retaining_round_count - 1];
     assert_eq!(
         retained_bytes.iter().max(),
         Some(&peak_bytes),
@@ -231,7 +240,7 @@ pub fn a_slow_snapshot_does_not_make_the_leaders_log_grow_for_ever<A: LogProtoco
         "{retained_bytes:?}"
     );
     assert!(
-        retained_bytes[retaining_rounds..].iter().max() < Some(&(4 * MIB)),
+        retained_bytes[retaining_round_count..].iter().max() < Some(&(4 * MIB)),
         "{retained_bytes:?}"
     );
 }

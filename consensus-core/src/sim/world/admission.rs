@@ -83,7 +83,7 @@ pub(crate) struct Identities {
     bootstrap_mode: BootstrapDisks,
     driver_bug: Option<DriverBug>,
     /// How many disks were formatted.
-    formatted_count: u64,
+    formatted_disk_count: u64,
 }
 
 impl Identities {
@@ -95,24 +95,24 @@ impl Identities {
             settled_indexes: SortedMap::new(),
             bootstrap_mode,
             driver_bug,
-            formatted_count: 0,
+            formatted_disk_count: 0,
         }
     }
 
     const fn next_disk_id(&mut self) -> DiskId {
-        self.formatted_count += 1;
-        DiskId((self.formatted_count as u128) << 64 | 1)
+        self.formatted_disk_count += 1;
+        DiskId((self.formatted_disk_count as u128) << 64 | 1)
     }
 
     /// Gives each node a new disk. `is_initial` says, by node index, which nodes bootstrap the group.
     pub(crate) fn bootstrap(&mut self, is_initial: &[bool]) {
-        let ids: Vec<_> = is_initial.iter().map(|_| self.next_disk_id()).collect();
-        let node_disks = || ids.iter().copied().zip(is_initial.iter().copied());
+        let disk_ids: Vec<_> = is_initial.iter().map(|_| self.next_disk_id()).collect();
+        let node_disks = || disk_ids.iter().copied().zip(is_initial.iter().copied());
         let new_identity = |(id, is_initial): (DiskId, bool)| {
             if !is_initial {
-                return Identity::new(OwnDisk::new_node(id), ids.len());
+                return Identity::new(OwnDisk::new_node(id), disk_ids.len());
             }
-            let mut identity = Identity::new(OwnDisk::initial(id), ids.len());
+            let mut identity = Identity::new(OwnDisk::initial(id), disk_ids.len());
             if self.bootstrap_mode == BootstrapDisks::Recorded {
                 let recorded_disks = node_disks().map(|(id, is_initial)| is_initial.then_some(id));
                 identity.bootstrap_disks = recorded_disks.collect();
@@ -124,18 +124,18 @@ impl Identities {
         self.settled_indexes = SortedMap::new();
     }
 
-    pub(super) fn record_membership(&mut self, log: u16, index: Index, members: &Membership) {
-        if Some(&index) < self.settled_indexes.get(&log) {
+    pub(super) fn record_membership(&mut self, log_id: u16, index: Index, members: &Membership) {
+        if Some(&index) < self.settled_indexes.get(&log_id) {
             return;
         }
         // Each snapshot repeats the membership under a higher index.
         let is_same = |membership: &&mut SeenMembership| {
-            membership.log == log && membership.members == *members
+            membership.log == log_id && membership.members == *members
         };
         match self.memberships.iter_mut().find(is_same) {
             Some(membership) => membership.index = membership.index.max(index),
             None => self.memberships.push(SeenMembership {
-                log,
+                log: log_id,
                 index,
                 members: members.clone(),
             }),
@@ -193,12 +193,17 @@ impl<A: Algorithm> World<A> {
             return;
         };
         let version = process.protocol.rosters_version();
-        let group = process.outbox.group.as_deref().filter(|_| !A::HAS_ROSTERS);
+        let membership = process.outbox.group.as_deref().filter(|_| !A::HAS_ROSTERS);
         let source = identities.nodes[node_index].roster_source.as_ref();
-        let is_current = source.is_some_and(|(v, g)| (*v, g.as_ref()) == (version, group));
-        if !is_current && (A::HAS_ROSTERS || group.is_some()) {
-            self.env
-                .set_rosters(node_index, process.protocol.rosters(), (version, group));
+        let is_current = source.is_some_and(|(source_version, source_membership)| {
+            (*source_version, source_membership.as_ref()) == (version, membership)
+        });
+        if !is_current && (A::HAS_ROSTERS || membership.is_some()) {
+            self.env.set_rosters(
+                node_index,
+                process.protocol.rosters(),
+                (version, membership),
+            );
         }
     }
 
@@ -216,26 +221,26 @@ impl<A: Algorithm> World<A> {
 }
 
 impl Environment {
-    /// Adopts a protocol's `rosters`, or the `group` of a service whose protocol has none.
+    /// Adopts a protocol's `rosters`, or the `membership` of a service whose protocol has none.
     fn set_rosters(
         &mut self,
         node_index: usize,
         mut rosters: Vec<Roster>,
-        (version, group): (u64, Option<&Group>),
+        (version, membership): (u64, Option<&Group>),
     ) {
         let (Some(identities), node) = (&mut self.identities, &self.nodes[node_index]) else {
             return;
         };
         let identity = &mut identities.nodes[node_index];
         let disk = identity.disk;
-        rosters.extend(group.map(|group| Roster::of_group(group, node.id, disk)));
+        rosters.extend(membership.map(|membership| Roster::of_group(membership, node.id, disk)));
         if identities.driver_bug == Some(DriverBug::OwnDiskNotSet) {
             for roster in &mut rosters {
                 let history = [(roster.index, &roster.members)];
                 roster.standing = disk.standing(node.id, history, roster.committed);
             }
         }
-        identity.roster_source = Some((version, group.cloned()));
+        identity.roster_source = Some((version, membership.cloned()));
         identity.claim = Claim::of(disk, &rosters);
         if identities.driver_bug == Some(DriverBug::ClaimWithoutIndexes) {
             identity.claim.logs.clear();
@@ -262,9 +267,9 @@ impl Environment {
         let nodes = &self.nodes;
         // A node that is down decides nothing. Its earlier messages may still arrive.
         let mut admits = |node_index: usize, peer_index: usize| {
-            let is_up = nodes[peer_index].is_up;
+            let is_peer_up = nodes[peer_index].is_up;
             !nodes[node_index].is_up
-                || identities.admits(node_index, peer_index, nodes[peer_index].id, is_up)
+                || identities.admits(node_index, peer_index, nodes[peer_index].id, is_peer_up)
         };
         node_index == peer_index || admits(node_index, peer_index) && admits(peer_index, node_index)
     }
@@ -284,12 +289,13 @@ impl Environment {
         let rosters = || identities.nodes.iter().flat_map(|node| &node.rosters);
         for roster in rosters().filter(|roster| roster.is_settled()) {
             let index = change_index.unwrap_or(roster.index);
-            let settled = identities.settled_indexes.entry(roster.log).or_default();
-            *settled = index.max(*settled);
+            let settled_index = identities.settled_indexes.entry(roster.log).or_default();
+            *settled_index = index.max(*settled_index);
         }
-        let settled = &identities.settled_indexes;
-        let is_needed =
-            |membership: &SeenMembership| Some(&membership.index) >= settled.get(&membership.log);
+        let settled_indexes = &identities.settled_indexes;
+        let is_needed = |membership: &SeenMembership| {
+            Some(&membership.index) >= settled_indexes.get(&membership.log)
+        };
         identities.memberships.retain(is_needed);
     }
 }

@@ -44,13 +44,17 @@ pub(crate) trait AnyWorld: DerefMut<Target = Environment> {
     fn resume(&mut self, node_index: usize) -> Result<(), Violation>;
 
     /// Changes the rate of a node's clock, in millionths.
-    fn set_clock_rate(&mut self, node_index: usize, rate: u64);
+    fn set_clock_rate(&mut self, node_index: usize, rate_millionths: u64);
 
-    /// The node's records up to `upto` have become durable.
-    fn on_synced(&mut self, node_index: usize, upto: Lsn) -> Result<(), Violation>;
+    /// The node's records up to `synced_lsn` have become durable.
+    fn on_synced(&mut self, node_index: usize, synced_lsn: Lsn) -> Result<(), Violation>;
 
-    /// Tells the node at `node_index`, if it is up, that `node` is unreachable.
-    fn report_unreachable(&mut self, node_index: usize, node: NodeId) -> Result<(), Violation>;
+    /// Tells the node at `node_index`, if it is up, that `unreachable_node` is unreachable.
+    fn report_unreachable(
+        &mut self,
+        node_index: usize,
+        unreachable_node: NodeId,
+    ) -> Result<(), Violation>;
 
     /// Asks a node for a snapshot of its current state, as a backup does.
     fn back_up(&mut self, node_index: usize) -> Result<(), Violation>;
@@ -163,19 +167,23 @@ impl<A: Algorithm> AnyWorld for HookedWorld<A> {
         self.driver().run_or_schedule(node_index)
     }
 
-    fn set_clock_rate(&mut self, node_index: usize, rate: u64) {
+    fn set_clock_rate(&mut self, node_index: usize, rate_millionths: u64) {
         let now = self.now;
-        self.nodes[node_index].clock.set_rate(now, rate);
+        self.nodes[node_index].clock.set_rate(now, rate_millionths);
         self.nodes[node_index].next_wake_at = u64::MAX;
         self.driver().schedule_wake(node_index);
     }
 
-    fn on_synced(&mut self, node_index: usize, upto: Lsn) -> Result<(), Violation> {
-        self.driver().on_synced(node_index, upto)
+    fn on_synced(&mut self, node_index: usize, synced_lsn: Lsn) -> Result<(), Violation> {
+        self.driver().on_synced(node_index, synced_lsn)
     }
 
-    fn report_unreachable(&mut self, node_index: usize, node: NodeId) -> Result<(), Violation> {
-        let input = Input::Unreachable(node);
+    fn report_unreachable(
+        &mut self,
+        node_index: usize,
+        unreachable_node: NodeId,
+    ) -> Result<(), Violation> {
+        let input = Input::Unreachable(unreachable_node);
         self.driver().input(node_index, input).map(drop)
     }
 

@@ -44,7 +44,7 @@ impl<A: Algorithm> Driver<'_, A> {
     pub(crate) fn on_sync_finished(
         &mut self,
         node_index: usize,
-        upto: Lsn,
+        target_lsn: Lsn,
     ) -> Result<(), Violation> {
         let env = &mut self.world.env;
         if env.nodes[node_index].disk.fails_next_sync {
@@ -62,8 +62,8 @@ impl<A: Algorithm> Driver<'_, A> {
         env.counts.syncs += 1;
         env.counts_by_node[node_index].syncs += 1;
         env.nodes[node_index].sync_count += 1;
-        if env.nodes[node_index].disk.end_sync(upto) {
-            self.on_synced(node_index, upto)?;
+        if env.nodes[node_index].disk.end_sync(target_lsn) {
+            self.on_synced(node_index, target_lsn)?;
         }
         let env = &mut self.world.env;
         if env.nodes[node_index].disk.needs_sync() && env.may_start_sync(node_index) {
@@ -72,14 +72,18 @@ impl<A: Algorithm> Driver<'_, A> {
         Ok(())
     }
 
-    /// Records up to `upto` have become durable.
-    pub(super) fn on_synced(&mut self, node_index: usize, upto: Lsn) -> Result<(), Violation> {
+    /// Records up to `synced_lsn` have become durable.
+    pub(super) fn on_synced(
+        &mut self,
+        node_index: usize,
+        synced_lsn: Lsn,
+    ) -> Result<(), Violation> {
         if let Some(process) = &mut self.world.processes[node_index] {
-            process.pending_durable_lsn = Some(upto);
+            process.pending_durable_lsn = Some(synced_lsn);
         }
         self.world
             .env
-            .trace_event(Some(node_index), || What::Synced { upto });
+            .trace_event(Some(node_index), || What::Synced { upto: synced_lsn });
         self.notify_watch(node_index);
         self.world.report_durable(node_index)?;
         if let Some(reclaim_before) = self.world.env.reclaim_lsn(node_index)
@@ -101,18 +105,22 @@ impl Environment {
         forced_lsn: Lsn,
     ) {
         let lsn = self.nodes[node_index].disk.append();
-        let forced = lsn <= forced_lsn;
+        let is_forced = lsn <= forced_lsn;
         for counts in [&mut self.counts, &mut self.counts_by_node[node_index]] {
             counts.records += 1;
-            counts.forced += u64::from(forced);
+            counts.forced += u64::from(is_forced);
         }
         self.trace_event(Some(node_index), || {
             let text = format!("{record:?}");
-            What::Wrote { lsn, text, forced }
+            What::Wrote {
+                lsn,
+                text,
+                forced: is_forced,
+            }
         });
         // A membership that is only accepted may be chosen later.
-        if let (Some(identities), Some(run)) = (&mut self.identities, entries) {
-            for (index, members) in run.memberships() {
+        if let (Some(identities), Some(entries)) = (&mut self.identities, entries) {
+            for (index, members) in entries.memberships() {
                 identities.record_membership(0, index, &members);
             }
         }
@@ -140,20 +148,20 @@ impl Environment {
 
     pub(super) fn start_sync(&mut self, node_index: usize) {
         let settings = &self.settings;
-        let jitter = match settings.sync_jitter {
+        let jitter_nanos = match settings.sync_jitter {
             0 => 0,
             mean => self.disk_rng.exponential(mean),
         };
         let node = &mut self.nodes[node_index];
-        let due_at = self.now + settings.sync_least + jitter + node.disk.extra_latency;
-        let upto = node.disk.start_sync().0;
+        let due_at = self.now + settings.sync_least + jitter_nanos + node.disk.extra_latency_nanos;
+        let target_lsn = node.disk.start_sync().0;
         let incarnation = node.incarnation;
         self.schedule(
             due_at,
             ScheduledEvent::Synced {
                 node: node_index as u16,
                 incarnation,
-                upto,
+                upto: target_lsn,
             },
         );
     }

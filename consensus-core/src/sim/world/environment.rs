@@ -90,7 +90,7 @@ pub(crate) struct Environment {
     /// Names of message kinds seen so far.
     pub(crate) message_kinds: Vec<&'static str>,
     /// How many were sent of each.
-    pub(super) kind_counts: Vec<u64>,
+    pub(super) sent_counts_by_kind: Vec<u64>,
     /// Manual mode: the scenario delivers each message, sync and timer explicitly.
     pub(crate) is_manual: bool,
     /// Events are passed to the services. Otherwise they are only recorded.
@@ -168,7 +168,7 @@ impl Environment {
             timer_rng: Chance::new(seed, purpose::TIMER),
             hash: TraceHash::default(),
             message_kinds: Vec::new(),
-            kind_counts: Vec::new(),
+            sent_counts_by_kind: Vec::new(),
             is_manual: false,
             delivers_events: true,
             responses: Vec::new(),
@@ -212,10 +212,10 @@ impl Environment {
         self.schedule(time.as_nanos(), ScheduledEvent::Call(callback));
     }
 
-    pub(super) fn schedule(&mut self, time: u64, event: ScheduledEvent) {
+    pub(super) fn schedule(&mut self, due_at: u64, event: ScheduledEvent) {
         self.last_event_sequence += 1;
         self.queue.push(QueueEntry {
-            due_at: time,
+            due_at,
             sequence: self.last_event_sequence,
             event,
         });

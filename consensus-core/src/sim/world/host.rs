@@ -19,13 +19,13 @@ struct ProbeState {
 
 pub(super) struct LivenessProbes {
     /// Nanoseconds between two probes.
-    probe_interval: u64,
+    probe_interval_nanos: u64,
     /// A node that is silent for this long is reported.
-    timeout: u64,
+    timeout_nanos: u64,
     /// By receiver and sender.
     probes: Vec<ProbeState>,
     /// The incarnation of each receiver. A new one starts with fresh state.
-    boots: Vec<Boot>,
+    receiver_boots: Vec<Boot>,
     /// The reports of the last exchange: the receiver's index, and the unreachable node.
     last_reports: Vec<(usize, NodeId)>,
 }
@@ -33,10 +33,10 @@ pub(super) struct LivenessProbes {
 impl LivenessProbes {
     /// Makes all hosts treat a node's next incarnation as new, whatever its boot number.
     pub(super) fn forget_incarnation(&mut self, node_index: usize) {
-        self.boots[node_index] = Boot(0);
+        self.receiver_boots[node_index] = Boot(0);
         let probes = self.probes.iter_mut().skip(node_index);
         probes
-            .step_by(self.boots.len())
+            .step_by(self.receiver_boots.len())
             .for_each(|probe| probe.boot = Boot(0));
     }
 }
@@ -49,6 +49,7 @@ impl<A: Algorithm> World<A> {
     /// # Panics
     /// If the algorithm declares no [timeout](Algorithm::timeouts) after which a node could be
     /// reported.
+    #[doc(alias = "enable_quiescence")]
     pub fn host(&mut self, prepare: fn(&mut A)) {
         let timeouts = A::timeouts(&self.options);
         self.enable_quiescence = Some(prepare);
@@ -69,10 +70,10 @@ impl Environment {
             last_reported_at: 0,
         };
         self.liveness_probes = Some(LivenessProbes {
-            probe_interval: (timeout_nanos / 4).max(1),
-            timeout: timeout_nanos,
+            probe_interval_nanos: (timeout_nanos / 4).max(1),
+            timeout_nanos,
             probes: vec![probe; node_count * node_count],
-            boots: vec![Boot(1); node_count],
+            receiver_boots: vec![Boot(1); node_count],
             last_reports: Vec::new(),
         });
         self.schedule(self.now, ScheduledEvent::Probes);
@@ -107,14 +108,14 @@ impl Environment {
         let Some(liveness) = &mut self.liveness_probes else {
             return Vec::new();
         };
-        let (interval, mut unreachable_reports) = (liveness.probe_interval, Vec::new());
+        let (interval_nanos, mut unreachable_reports) = (liveness.probe_interval_nanos, Vec::new());
         for receiver_index in 0..node_count {
             let receiver = &self.nodes[receiver_index];
             if !receiver.is_running() {
                 continue;
             }
             let has_receiver_restarted =
-                core::mem::replace(&mut liveness.boots[receiver_index], receiver.boot)
+                core::mem::replace(&mut liveness.receiver_boots[receiver_index], receiver.boot)
                     != receiver.boot;
             for sender_index in
                 (0..node_count).filter(|sender_index| *sender_index != receiver_index)
@@ -137,10 +138,10 @@ impl Environment {
                         unreachable_reports.push((receiver_index, sender.id));
                     }
                 }
-                let is_silent = now >= probe.last_heard_at + liveness.timeout;
+                let is_silent = now >= probe.last_heard_at + liveness.timeout_nanos;
                 let is_due = match probe.report_count {
                     0 => is_silent,
-                    1 => now >= probe.last_reported_at + liveness.timeout,
+                    1 => now >= probe.last_reported_at + liveness.timeout_nanos,
                     _ => false,
                 };
                 if is_due {
@@ -153,7 +154,7 @@ impl Environment {
             }
         }
         liveness.last_reports.clone_from(&unreachable_reports);
-        self.schedule(now + interval, ScheduledEvent::Probes);
+        self.schedule(now + interval_nanos, ScheduledEvent::Probes);
         unreachable_reports
     }
 }

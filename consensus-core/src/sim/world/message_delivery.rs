@@ -14,7 +14,7 @@ impl<A: Algorithm> World<A> {
         node_index: usize,
         to: NodeId,
         mut message: A::Message,
-        early: Option<Early>,
+        early_reason: Option<Early>,
     ) -> Result<(), Violation> {
         let from = self.env.nodes[node_index].id;
         self.invariants.sent(from, &message)?;
@@ -22,7 +22,7 @@ impl<A: Algorithm> World<A> {
         message.hash(&mut self.env.hash);
         let id = self
             .env
-            .record_send(node_index, to, (kind, &message), early);
+            .record_send(node_index, to, (kind, &message), early_reason);
         let Some(target_index) = self.env.members.position(to) else {
             return Ok(());
         };
@@ -163,17 +163,17 @@ impl Environment {
         node_index: usize,
         to: NodeId,
         (kind, message): MessageDescription<'_>,
-        early: Option<Early>,
+        early_reason: Option<Early>,
     ) -> u64 {
         match self
             .message_kinds
             .iter()
             .position(|known_kind| *known_kind == kind)
         {
-            Some(kind_index) => self.kind_counts[kind_index] += 1,
+            Some(kind_index) => self.sent_counts_by_kind[kind_index] += 1,
             None => {
                 self.message_kinds.push(kind);
-                self.kind_counts.push(1);
+                self.sent_counts_by_kind.push(1);
             }
         }
         self.last_message_id += 1;
@@ -183,7 +183,7 @@ impl Environment {
             to,
             kind,
             text: format!("{message:?}"),
-            early,
+            early: early_reason,
         });
         id
     }

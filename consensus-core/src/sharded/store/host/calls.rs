@@ -43,14 +43,15 @@ impl RequestDeduplicator {
 /// For a call without a session, the ID is derived from the sending machine, whose resends would
 /// otherwise each be executed. Session IDs are random, and in practice never collide with these.
 pub(super) fn deduplication_key(
-    (machine, origin): (NodeId, u64),
+    (machine, disk_origin): (NodeId, u64),
     call_number: u64,
-    identity: (ClientId, Sequence),
+    client_and_sequence: (ClientId, Sequence),
 ) -> (ClientId, Sequence) {
-    match identity {
+    match client_and_sequence {
         (ClientId(0), Sequence(slot @ 1..)) => {
-            let client = u128::from(origin) << 80 | u128::from(machine.0) << 64 | u128::from(slot);
-            (ClientId(!client), Sequence(call_number))
+            let sender_bits =
+                u128::from(disk_origin) << 80 | u128::from(machine.0) << 64 | u128::from(slot);
+            (ClientId(!sender_bits), Sequence(call_number))
         }
         other => other,
     }

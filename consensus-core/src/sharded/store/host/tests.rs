@@ -78,9 +78,16 @@ fn calls_from_a_new_disk_are_not_duplicates_of_calls_from_the_old_disk() {
 #[test]
 fn a_call_without_a_session_begins_one_transaction() {
     let mut hosted_shard = recovered_shard();
-    let mut submit = |machine, call, id| {
+    let mut submit = |machine, call_number, request_id| {
         let (machine, no_session) = (NodeId(machine), ClientId(0));
-        submit_from(&mut hosted_shard, machine, no_session, call, id).len()
+        submit_from(
+            &mut hosted_shard,
+            machine,
+            no_session,
+            call_number,
+            request_id,
+        )
+        .len()
     };
     assert_eq!([submit(1, 1, 2), submit(1, 1, 3)], [1, 0]);
     assert_eq!(submit(2, 1, 2), 1, "another machine's");
@@ -100,7 +107,9 @@ fn a_call_gets_its_reply_after_more_later_calls_than_the_shard_tracks() {
     else {
         panic!("not begun: {first_requests:?}");
     };
-    (2..=call_count).for_each(|call| assert_eq!(submit(&mut hosted_shard, call, call).len(), 1));
+    (2..=call_count).for_each(|call_number| {
+        assert_eq!(submit(&mut hosted_shard, call_number, call_number).len(), 1)
+    });
     let retry_id = call_count + 1;
     assert_eq!(
         submit(&mut hosted_shard, 1, retry_id),

@@ -14,7 +14,7 @@ fn member(node: u16, disk: u128) -> Member {
 }
 
 /// Machines 1 and 2 vote. The third has a disk and perhaps a vote, or is removed.
-fn group(index: u64, third_machine: Option<(u128, bool)>) -> Group {
+fn membership(index: u64, third_machine: Option<(u128, bool)>) -> Group {
     let mut members = Membership {
         voters: vec![member(1, 0), member(2, 0)],
         ..Membership::default()
@@ -55,13 +55,13 @@ impl Machine {
 
     fn with_manager(
         &mut self,
-        work: impl FnOnce(&mut MembershipManager, Time, &mut Gateway, &mut GatewayOutput<'_>),
+        action: impl FnOnce(&mut MembershipManager, Time, &mut Gateway, &mut GatewayOutput<'_>),
     ) {
         let mut out = GatewayOutput {
             requests: &mut self.requests,
             responses: &mut self.responses,
         };
-        work(&mut self.manager, self.now, &mut self.gateway, &mut out);
+        action(&mut self.manager, self.now, &mut self.gateway, &mut out);
         self.manager.wake(self.now, &mut self.gateway, &mut out);
     }
 
@@ -71,18 +71,18 @@ impl Machine {
         });
     }
 
-    fn reply_to(&mut self, id: u64, shard: u16, Group { index, members, .. }: Group) {
+    fn reply_to(&mut self, request_id: u64, shard: u16, Group { index, members, .. }: Group) {
         let body = encode(&Reply::Members {
             shard: NodeId(shard),
             index,
             members,
         });
-        self.with_manager(|manager, now, _, out| manager.on_reply(now, id, &body, out));
+        self.with_manager(|manager, now, _, out| manager.on_reply(now, request_id, &body, out));
     }
 
-    fn reply(&mut self, shard: u16, group: Group) {
-        let id = self.gateway.next_id();
-        self.reply_to(id, shard, group);
+    fn reply(&mut self, shard: u16, membership: Group) {
+        let request_id = self.gateway.next_id();
+        self.reply_to(request_id, shard, membership);
     }
 
     /// The change requests since the last call: each shard, and the membership index that it
@@ -105,21 +105,21 @@ impl Machine {
 fn a_change_is_applied_once_and_completes_when_all_shards_reflect_it() {
     let mut machine = Machine::new();
     machine.start_change(vec![MemberChange::Remove(THIRD_NODE)]);
-    machine.reply(1, group(0, Some((0, true))));
+    machine.reply(1, membership(0, Some((0, true))));
     assert_eq!(
         machine.take_change_requests(),
         [],
         "the second shard may refuse it"
     );
-    machine.reply(2, group(9, None));
+    machine.reply(2, membership(9, None));
     assert_eq!(machine.take_change_requests(), [(1, 0)]);
     machine.now = machine.now + RESEND_TIMEOUT;
-    machine.reply(1, group(0, Some((0, true))));
+    machine.reply(1, membership(0, Some((0, true))));
     assert_eq!(
         (machine.take_change_requests(), machine.responses.len()),
         (vec![(1, 0)], 0)
     );
-    machine.reply(1, group(4, None));
+    machine.reply(1, membership(4, None));
     let expected_response = Answer::Done(Manage::encode_change_index(Index(13)));
     assert_eq!(
         (machine.manager.next_wake(), machine.responses),
@@ -132,8 +132,8 @@ fn a_change_that_one_shard_rejects_is_applied_by_none() {
     let rejection = [(CALL, Answer::Refused(Refusal::Impossible))];
     let mut machine = Machine::new();
     machine.start_change(vec![MemberChange::AddLearner(member(3, 5))]);
-    machine.reply(1, group(4, None));
-    machine.reply(2, group(0, Some((0, true))));
+    machine.reply(1, membership(4, None));
+    machine.reply(2, membership(0, Some((0, true))));
     assert_eq!(
         (machine.take_change_requests(), &machine.responses[..]),
         (vec![], &rejection[..])
@@ -160,10 +160,10 @@ fn a_change_that_one_shard_rejects_is_applied_by_none() {
 fn a_removal_is_abandoned_after_a_concurrent_membership_change() {
     let mut machine = Machine::new();
     machine.start_change(vec![MemberChange::Remove(THIRD_NODE)]);
-    machine.reply(1, group(0, Some((0, true))));
-    machine.reply(2, group(0, Some((0, true))));
+    machine.reply(1, membership(0, Some((0, true))));
+    machine.reply(2, membership(0, Some((0, true))));
     machine.take_change_requests();
-    machine.reply(1, group(12, Some((5, true))));
+    machine.reply(1, membership(12, Some((5, true))));
     assert_eq!(
         (machine.take_change_requests(), machine.responses),
         (vec![], vec![(CALL, Answer::Unknown)])
@@ -176,7 +176,7 @@ fn replies_to_an_earlier_request_are_ignored() {
     let earlier_id = machine.gateway.next_id();
     machine.start_change(vec![MemberChange::Promote(THIRD_NODE)]);
     for shard in [1, 2] {
-        machine.reply_to(earlier_id, shard, group(0, Some((0, true))));
+        machine.reply_to(earlier_id, shard, membership(0, Some((0, true))));
     }
     assert_eq!(machine.responses, []);
     machine.manager.abandon(CALL);
@@ -185,7 +185,7 @@ fn replies_to_an_earlier_request_are_ignored() {
 
 #[test]
 fn the_combined_role_and_disk_require_all_shards_to_agree() {
-    for (first_listing, second_listing, combined) in [
+    for (first_listing, second_listing, expected) in [
         (Some((0, true)), Some((0, true)), Some((0, true))),
         (None, Some((0, true)), Some((0, false))),
         (None, None, None),
@@ -201,17 +201,17 @@ fn the_combined_role_and_disk_require_all_shards_to_agree() {
     ] {
         let mut manager = Machine::new().manager;
         assert_eq!(
-            manager.update_membership(NodeId(1), group(2, first_listing)),
+            manager.update_membership(NodeId(1), membership(2, first_listing)),
             None
         );
         let is_settled = first_listing == second_listing;
-        let combined = Group {
+        let expected = Group {
             is_settled,
-            ..group(5, combined)
+            ..membership(5, expected)
         };
         assert_eq!(
-            manager.update_membership(NodeId(2), group(3, second_listing)),
-            Some(combined)
+            manager.update_membership(NodeId(2), membership(3, second_listing)),
+            Some(expected)
         );
     }
 }

@@ -15,7 +15,7 @@ const COUNT_BYTES: usize = 10;
 /// The bytes to encode per byte of commits. Repeated items add at most the inverse share.
 const BYTES_PER_COMMITTED_BYTE: usize = 32;
 /// A new leader logs this fraction of the usual interval before its first checkpoint.
-const PROBATION_DIVISOR: usize = 16;
+const FIRST_INTERVAL_DIVISOR: usize = 16;
 /// Every replica keeps its log in memory. So an interval above this length is only as long as the state,
 /// instead of the default multiple, although checkpoints then take more bandwidth.
 const LONG_INTERVAL_BYTES: usize = 64 << 20;
@@ -31,7 +31,7 @@ pub(super) struct Encoder {
     /// The key of each large value, and the value's position in `buffer`.
     large_values: Vec<(Bytes, Range<usize>)>,
     /// The greatest key that is encoded.
-    cursor: Option<Bytes>,
+    last_encoded_key: Option<Bytes>,
     /// The store's `bytes_since_checkpoint` at the last step.
     log_bytes_at_last_step: usize,
 }
@@ -51,7 +51,7 @@ impl Encoder {
 
     /// Accounts for a committed write.
     pub(super) fn on_write(&mut self, key: &Bytes, item: &Item) {
-        if Some(key) <= self.cursor.as_ref() {
+        if Some(key) <= self.last_encoded_key.as_ref() {
             self.push(key, item);
         }
     }
@@ -92,7 +92,7 @@ impl Store {
 
     /// Whether to begin a checkpoint, if this is number `shard` of `shard_count`.
     pub(in super::super) fn is_checkpoint_due(&self, shard: u16, shard_count: u16) -> bool {
-        let has_enough_commits = self.applied.len() >= self.checkpoint_every
+        let has_enough_commits = self.applied_transactions.len() >= self.commits_per_checkpoint
             || self.bytes_since_checkpoint >= CHECKPOINT_BYTES;
         // A checkpoint frees only the log that later commits have made obsolete. While commits add
         // keys, it would be about as large as the log that it replaces.
@@ -114,7 +114,7 @@ impl Store {
     pub(in super::super) fn postpone_checkpoint(&mut self) {
         let (checkpoint_bytes, _) = self.checkpoint_effect();
         self.postponed_until_bytes = self.bytes_since_checkpoint
-            + growth::default_log_bytes_before_rewrite(checkpoint_bytes) / PROBATION_DIVISOR;
+            + growth::default_log_bytes_before_rewrite(checkpoint_bytes) / FIRST_INTERVAL_DIVISOR;
     }
 
     /// Begins a checkpoint unless one is being encoded. Then encodes about `step_bytes` of it, plus the
@@ -129,7 +129,7 @@ impl Store {
                 buffer,
                 item_count: 0,
                 large_values: Vec::new(),
-                cursor: None,
+                last_encoded_key: None,
                 log_bytes_at_last_step: self.bytes_since_checkpoint,
             }
         });
@@ -140,15 +140,15 @@ impl Store {
             );
         let budget_bytes =
             step_bytes.saturating_add(committed_bytes.saturating_mul(BYTES_PER_COMMITTED_BYTE));
-        let end = encoder.buffer.len().saturating_add(budget_bytes);
+        let step_end_offset = encoder.buffer.len().saturating_add(budget_bytes);
         let lower_bound = encoder
-            .cursor
+            .last_encoded_key
             .take()
             .map_or(Bound::Unbounded, Bound::Excluded);
         for (key, item) in self.items.range((lower_bound, Bound::Unbounded)) {
             encoder.push(key, item);
-            if encoder.buffer.len() >= end {
-                encoder.cursor = Some(key.clone());
+            if encoder.buffer.len() >= step_end_offset {
+                encoder.last_encoded_key = Some(key.clone());
                 self.encoder = Some(encoder);
                 return None;
             }
@@ -156,15 +156,15 @@ impl Store {
         let calls = self.eviction_order.values();
         let calls = calls.filter_map(|client| Some((*client, self.last_call(*client)?.clone())));
         calls.collect::<Vec<_>>().put(&mut encoder.buffer);
-        if !self.applied.is_empty() {
-            self.previously_applied = core::mem::take(&mut self.applied);
+        if !self.applied_transactions.is_empty() {
+            self.previous_applied_transactions = core::mem::take(&mut self.applied_transactions);
         }
-        let state = encoder.finish(&mut self.items);
+        let checkpoint = encoder.finish(&mut self.items);
         (
             self.bytes_since_checkpoint,
             self.postponed_until_bytes,
             self.last_checkpoint_bytes,
-        ) = (0, 0, state.len());
-        Some(state)
+        ) = (0, 0, checkpoint.len());
+        Some(checkpoint)
     }
 }

@@ -37,13 +37,13 @@ fn prepare_steps(store: &mut Store, sequence: u64, steps: Vec<Step>) -> Bytes {
     }
 }
 
-fn prepare(store: &mut Store, sequence: u64) -> Bytes {
+fn prepare_lock(store: &mut Store, sequence: u64) -> Bytes {
     let key = Bytes::from(sequence.to_string());
     prepare_steps(store, sequence, alloc::vec![Step::Lock { key }])
 }
 
 fn commit(store: &mut Store, sequence: u64) {
-    let redo = prepare(store, sequence);
+    let redo = prepare_lock(store, sequence);
     store.commit(transaction(sequence), redo, &mut Votes::new());
 }
 
@@ -60,7 +60,7 @@ fn only_recent_locked_reads_are_retained() {
             value: Some(large_value.clone()),
         },
     );
-    let mut lock = |sequence, steps: Vec<Step>| {
+    let mut locked_read_owners_after = |sequence, steps: Vec<Step>| {
         let work = Work {
             age: 0,
             call: None,
@@ -83,12 +83,15 @@ fn only_recent_locked_reads_are_retained() {
             value: large_value,
         },
     );
-    assert_eq!(lock(1, alloc::vec![read_step.clone(), write_step]), []);
+    assert_eq!(
+        locked_read_owners_after(1, alloc::vec![read_step.clone(), write_step]),
+        []
+    );
     for sequence in 2..=6 {
-        lock(sequence, alloc::vec![read_step.clone()]);
+        locked_read_owners_after(sequence, alloc::vec![read_step.clone()]);
     }
     assert_eq!(
-        lock(7, alloc::vec![read_step]),
+        locked_read_owners_after(7, alloc::vec![read_step]),
         [4, 5, 6, 7].map(transaction)
     );
 }
@@ -105,15 +108,15 @@ fn the_oldest_client_is_evicted() {
 #[test]
 fn the_result_of_a_transaction_that_waited_long_is_remembered() {
     let mut store = empty_store(1);
-    let delayed_redo = prepare(&mut store, 1);
+    let delayed_redo = prepare_lock(&mut store, 1);
     let other_clients = 2..=CLIENTS_MAX as u64 + 1;
     other_clients.for_each(|client| commit(&mut store, client));
     store.commit(transaction(1), delayed_redo, &mut Votes::new());
     assert!(store.last_call(ClientId(1)).is_some() && store.last_call(ClientId(2)).is_none());
     // A new host does not evict it first either.
-    let state = store.checkpoint().expect("one is due");
+    let checkpoint = store.checkpoint().expect("one is due");
     let mut store = empty_store(1);
-    store.restore(state);
+    store.restore(checkpoint);
     commit(&mut store, CLIENTS_MAX as u64 + 2);
     assert!(store.last_call(ClientId(1)).is_some() && store.last_call(ClientId(3)).is_none());
 }
@@ -139,13 +142,13 @@ fn a_stored_item_does_not_pin_its_source_buffer() {
     store.commit(transaction(2), delete_redo, &mut Votes::new());
     assert!(put_redo.is_unique());
 
-    let state = store.checkpoint().expect("one is due");
+    let checkpoint = store.checkpoint().expect("one is due");
     let mut restored_store = empty_store(usize::MAX);
-    restored_store.restore(state.clone());
+    restored_store.restore(checkpoint.clone());
     // A store shares its own latest checkpoint, and no other.
     commit(&mut store, 3);
     assert!(store.encode_checkpoint(usize::MAX).is_some());
-    assert!(state.is_unique());
+    assert!(checkpoint.is_unique());
     assert_eq!(restored_store.read(&keys), store.read(&keys));
 }
 
@@ -162,7 +165,7 @@ fn appending_to_many_long_values_at_once_is_refused() {
         store.item_bytes += stored_bytes(key, &item);
         store.items.insert(key.clone(), item);
     }
-    let append = |keys: &[Bytes]| {
+    let append_steps = |keys: &[Bytes]| {
         // Append to each key twice: only the final value counts.
         let steps = keys.iter().chain(keys).map(|key| Step::Append {
             key: key.clone(),
@@ -173,8 +176,8 @@ fn appending_to_many_long_values_at_once_is_refused() {
     let rejection = Vote::No {
         reason: refusal::TOO_LARGE.into(),
     };
-    assert_eq!(vote(&mut store, 1, append(&keys)), rejection);
-    let redo = prepare_steps(&mut store, 2, append(&keys[..7]));
+    assert_eq!(vote(&mut store, 1, append_steps(&keys)), rejection);
+    let redo = prepare_steps(&mut store, 2, append_steps(&keys[..7]));
     store.commit(transaction(2), redo, &mut Votes::new());
     let (items, _) = store.read(&keys[6..8]);
     let lengths = items.iter().map(|item| item.value.as_ref().map(Bytes::len));
@@ -204,7 +207,11 @@ fn checkpoints_of_a_large_state_take_fewer_bytes_than_the_commits_between_them()
         let value = value.clone();
         let redo = prepare_steps(&mut store, sequence, alloc::vec![Step::Put { key, value }]);
         store.commit(transaction(sequence), redo, &mut Votes::new());
-        checkpoints.extend(store.checkpoint().map(|state| (sequence, state.len())));
+        checkpoints.extend(
+            store
+                .checkpoint()
+                .map(|checkpoint| (sequence, checkpoint.len())),
+        );
     }
     // From here on the state has its full size.
     checkpoints.retain(|(sequence, _)| *sequence > 500);
@@ -223,7 +230,7 @@ fn checkpoints_of_a_large_state_take_fewer_bytes_than_the_commits_between_them()
 fn replay_does_not_consult_the_lock_policy() {
     use crate::apps::locks::LockPolicy::{NoWait, WaitDie, WoundWait};
     let keys = [Bytes::from("key")];
-    let put = |sequence: u64| {
+    let redo_of_put = |sequence: u64| {
         let (key, value) = (keys[0].clone(), sequence.to_string().into());
         prepare_steps(
             &mut empty_store(1),
@@ -237,18 +244,18 @@ fn replay_does_not_consult_the_lock_policy() {
             ..Limits::default()
         });
         let mut votes = Votes::new();
-        store.commit(transaction(1), put(1), &mut votes);
-        store.commit(transaction(2), put(2), &mut votes);
-        store.recovered(transaction(3), put(3));
+        store.commit(transaction(1), redo_of_put(1), &mut votes);
+        store.commit(transaction(2), redo_of_put(2), &mut votes);
+        store.recovered(transaction(3), redo_of_put(3));
         let (items, is_locked) = store.read(&keys);
         assert_eq!(items[0].value, Some("2".into()));
         assert!(is_locked && votes.is_empty());
     }
 }
 
-fn put(store: &mut Store, sequence: u64, key: u64, bytes: usize) {
+fn put(store: &mut Store, sequence: u64, key: u64, value_bytes: usize) {
     let key = Bytes::copy_from_slice(&key.to_be_bytes());
-    let value = alloc::vec![sequence as u8; bytes].into();
+    let value = alloc::vec![sequence as u8; value_bytes].into();
     let redo = prepare_steps(store, sequence, alloc::vec![Step::Put { key, value }]);
     store.commit(transaction(sequence), redo, &mut Votes::new());
 }
@@ -258,9 +265,9 @@ fn a_checkpoint_in_steps_restores_the_state_at_its_last_step() {
     let mut store = empty_store(1);
     (1..=1_000).for_each(|sequence| put(&mut store, sequence, 2 * sequence, 1_000));
     let mut step_count = 0;
-    let state = loop {
-        if let Some(state) = store.encode_checkpoint(0) {
-            break state;
+    let checkpoint = loop {
+        if let Some(checkpoint) = store.encode_checkpoint(0) {
+            break checkpoint;
         }
         step_count += 1;
         // Old and new keys on both sides of the cursor, and one key repeatedly.
@@ -274,7 +281,7 @@ fn a_checkpoint_in_steps_restores_the_state_at_its_last_step() {
     };
     assert!((50..200).contains(&step_count), "{step_count} steps");
     let mut restored_store = empty_store(1);
-    restored_store.restore(state);
+    restored_store.restore(checkpoint);
     assert!(restored_store.items == store.items);
     assert_eq!(
         restored_store.checkpoint_effect().0,
@@ -288,14 +295,14 @@ fn large_values_share_the_memory_of_the_checkpoint() {
     (1..=100).for_each(|sequence| put(&mut store, sequence, sequence, 4_000));
     assert_eq!(store.encode_checkpoint(100_000), None);
     // Encoded keys get a value of the same length, a longer one and a small one.
-    for (key, bytes) in [(1, 4_000), (2, 5_000), (3, 10)] {
-        put(&mut store, 100 + key, key, bytes);
+    for (key, value_bytes) in [(1, 4_000), (2, 5_000), (3, 10)] {
+        put(&mut store, 100 + key, key, value_bytes);
     }
     let expected_items = store.items.clone();
-    let state = store.encode_checkpoint(usize::MAX).expect("the last step");
+    let checkpoint = store.encode_checkpoint(usize::MAX).expect("the last step");
     assert!(store.items == expected_items);
     let values = store.items.values().filter_map(|item| item.value.as_ref());
-    let shared_values = values.filter(|value| state.as_ptr_range().contains(&value.as_ptr()));
+    let shared_values = values.filter(|value| checkpoint.as_ptr_range().contains(&value.as_ptr()));
     assert_eq!(shared_values.count(), 99);
 }
 
@@ -303,21 +310,21 @@ fn large_values_share_the_memory_of_the_checkpoint() {
 fn large_checkpoints_are_staggered_and_wait_for_a_stable_leader() {
     let mut store = empty_store(1);
     let mut sequences = 1..;
-    let mut write = |store: &mut Store, count| {
-        for sequence in sequences.by_ref().take(count) {
+    let mut write_then_check_due = |store: &mut Store, write_count| {
+        for sequence in sequences.by_ref().take(write_count) {
             put(store, sequence, sequence % 100, 16 << 10);
         }
         [1, 2, 3].map(|shard| store.is_checkpoint_due(shard, 3))
     };
-    assert_eq!(write(&mut store, 160), [true, false, false]);
-    assert_eq!(write(&mut store, 50), [true, true, false]);
-    assert_eq!(write(&mut store, 50), [true; 3]);
+    assert_eq!(write_then_check_due(&mut store, 160), [true, false, false]);
+    assert_eq!(write_then_check_due(&mut store, 50), [true, true, false]);
+    assert_eq!(write_then_check_due(&mut store, 50), [true; 3]);
     store.postpone_checkpoint();
-    assert_eq!(write(&mut store, 5), [false; 3]);
-    assert_eq!(write(&mut store, 5), [true; 3]);
+    assert_eq!(write_then_check_due(&mut store, 5), [false; 3]);
+    assert_eq!(write_then_check_due(&mut store, 5), [true; 3]);
     assert!(store.checkpoint().is_some());
     assert_eq!(
-        write(&mut store, 140),
+        write_then_check_due(&mut store, 140),
         [false; 3],
         "only the first is early"
     );
@@ -327,9 +334,9 @@ fn large_checkpoints_are_staggered_and_wait_for_a_stable_leader() {
 fn an_undecodable_checkpoint_is_reported_and_never_replaced() {
     let mut store = empty_store(1);
     commit(&mut store, 1);
-    let state = store.checkpoint().expect("one is due");
+    let checkpoint = store.checkpoint().expect("one is due");
     let mut restored_store = empty_store(1);
-    restored_store.restore(state.slice(..state.len() - 1));
+    restored_store.restore(checkpoint.slice(..checkpoint.len() - 1));
     assert!(restored_store.restore_failure().is_some());
     commit(&mut restored_store, 2);
     assert_eq!(restored_store.checkpoint(), None);

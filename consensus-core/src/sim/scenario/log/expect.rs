@@ -91,7 +91,7 @@ impl LogWords {
         at_node: Option<NodeId>,
     ) -> Result<(), String> {
         let mut was_reported = false;
-        for ((log_index, node), actual_text) in &self.committed {
+        for ((log_index, node), actual_text) in &self.committed_texts {
             if *log_index == index && at_node.is_none_or(|at_node| at_node == *node) {
                 was_reported = true;
                 if !matches_text(actual_text, text) {
@@ -108,7 +108,7 @@ impl LogWords {
         let is_match = |((log_index, node), _): &(&(Index, NodeId), &String)| {
             *log_index == index && at_node.is_none_or(|at_node| at_node == *node)
         };
-        match self.committed.iter().find(is_match) {
+        match self.committed_texts.iter().find(is_match) {
             None => Ok(()),
             Some(((_, node), actual_text)) => {
                 Err(format!("{} was told {actual_text}", node_name(*node)))
@@ -119,9 +119,12 @@ impl LogWords {
     /// The first entry with this text that was reported as committed, at node `at_node` or
     /// anywhere.
     fn find_committed(&self, text: &str, at_node: Option<NodeId>) -> Option<(Index, NodeId)> {
-        let reported_entry = self.committed.iter().find(|((_, node), actual_text)| {
-            matches_text(actual_text, text) && at_node.is_none_or(|at_node| at_node == *node)
-        });
+        let reported_entry = self
+            .committed_texts
+            .iter()
+            .find(|((_, node), actual_text)| {
+                matches_text(actual_text, text) && at_node.is_none_or(|at_node| at_node == *node)
+            });
         reported_entry.map(|(key, _)| *key)
     }
 
@@ -140,7 +143,7 @@ impl LogWords {
             true => reported_leader.is_some() && reported_leader != leader,
         };
         let mut reports = self
-            .leaders
+            .reported_leaders
             .iter()
             .filter(|(node, _)| at_node.is_none_or(|at_node| at_node == **node));
         // If no node has reported anything, only `leader nobody` holds.
@@ -162,7 +165,7 @@ impl LogWords {
     }
 
     fn expect_agreed_leader(&self) -> Result<(), String> {
-        let mut reported_leaders = self.leaders.values().map(|(_, leader)| *leader);
+        let mut reported_leaders = self.reported_leaders.values().map(|(_, leader)| *leader);
         match reported_leaders.next() {
             Some(Some(leader)) if reported_leaders.all(|other| other == Some(leader)) => Ok(()),
             _ => Err("they were not all told of the same leader".to_string()),
@@ -187,14 +190,17 @@ impl LogWords {
     }
 
     fn expect_members(&self, expected_names: &[&str], at_node: NodeId) -> Result<(), String> {
-        let members = self.members.get(&at_node).ok_or("it was told nothing")?;
-        let voters = members.voters.iter().map(|m| node_name(m.node));
+        let members = self
+            .reported_members
+            .get(&at_node)
+            .ok_or("it was told nothing")?;
+        let voters = members.voters.iter().map(|member| node_name(member.node));
         let learners = members
             .learners
             .iter()
-            .map(|m| format!("({})", node_name(m.node)));
+            .map(|member| format!("({})", node_name(member.node)));
         let separator = (!members.outgoing.is_empty()).then(|| "+".to_string());
-        let outgoing = members.outgoing.iter().map(|m| node_name(m.node));
+        let outgoing = members.outgoing.iter().map(|member| node_name(member.node));
         let joint_names = separator.into_iter().chain(outgoing);
         let actual_names: Vec<String> = voters.chain(joint_names).chain(learners).collect();
         if actual_names == expected_names {
@@ -217,13 +223,13 @@ fn ensure(condition: bool, error: &str) -> Result<(), String> {
 
 /// Checks that the last value reported at `node` is `expected`.
 fn expect_last_reported<T: PartialEq + core::fmt::Display>(
-    reported: &SortedMap<NodeId, T>,
+    last_reported: &SortedMap<NodeId, T>,
     node: NodeId,
     expected: &T,
 ) -> Result<(), String> {
-    match reported.get(&node) {
-        Some(reported) if reported == expected => Ok(()),
-        Some(reported) => Err(format!("it was told {reported}")),
+    match last_reported.get(&node) {
+        Some(actual) if actual == expected => Ok(()),
+        Some(actual) => Err(format!("it was told {actual}")),
         None => Err("it was told nothing".to_string()),
     }
 }
@@ -244,12 +250,14 @@ mod tests {
                 .is_ok()
         };
         for leader in [Some(NodeId(2)), None] {
-            words.leaders.insert(NodeId(1), (Epoch::ZERO, leader));
+            words
+                .reported_leaders
+                .insert(NodeId(1), (Epoch::ZERO, leader));
             assert_eq!(holds(&words, "leader b"), leader.is_some());
             assert_eq!(holds(&words, "leader not a"), leader.is_some());
             assert_eq!(holds(&words, "leader nobody"), leader.is_none());
         }
-        words.leaders.clear();
+        words.reported_leaders.clear();
         assert!(!holds(&words, "leader b") && !holds(&words, "leader not a"));
         assert!(holds(&words, "leader nobody") && !holds(&words, "leader nobody at a"));
     }

@@ -47,20 +47,21 @@ use bytes::Bytes;
 /// | `expect sending a b 5` | the last snapshot that a had to send to b ends at entry 5 |
 /// | `expect waiting at a`, `expect answered [at a]` | a request of a's application waits for an answer; none does, at a or at any node |
 #[derive(Clone, Debug, Default)]
+#[doc(alias = "LogVocabulary")]
 pub struct LogWords {
     last_token: u64,
     pending_requests: SortedMap<Token, NodeId>,
     /// Proposals with a known index. They wait until an entry commits there.
     proposal_indexes: SortedMap<Token, Index>,
-    committed: SortedMap<(Index, NodeId), String>,
+    committed_texts: SortedMap<(Index, NodeId), String>,
     last_committed_runs: SortedMap<NodeId, Run>,
-    leaders: SortedMap<NodeId, (Epoch, Option<NodeId>)>,
+    reported_leaders: SortedMap<NodeId, (Epoch, Option<NodeId>)>,
     /// The newest read of each node, and below, its result. An older read may complete later.
     read_tokens: SortedMap<NodeId, Token>,
     read_indexes: SortedMap<NodeId, Index>,
     restored_indexes: SortedMap<NodeId, Index>,
     /// The membership that each node reported last, committed or not.
-    members: SortedMap<NodeId, Membership>,
+    reported_members: SortedMap<NodeId, Membership>,
     /// The membership at the last committed entry of each node.
     committed_members: SortedMap<NodeId, Membership>,
     snapshots: SortedMap<NodeId, Manifest>,
@@ -121,14 +122,14 @@ fn parse_change(text: &str) -> Result<MemberChange, String> {
 }
 
 /// The entries of a run as texts.
-fn entry_texts(run: &Run) -> impl Iterator<Item = (Index, String)> + '_ {
-    run.iter().enumerate().map(|(offset, payload)| {
-        let text = match run.kind() {
+fn entry_texts(entries: &Run) -> impl Iterator<Item = (Index, String)> + '_ {
+    entries.iter().enumerate().map(|(offset, payload)| {
+        let text = match entries.kind() {
             EntryKind::Command => payload.escape_ascii().to_string(),
             EntryKind::Noop => "noop".to_string(),
             EntryKind::Membership => "members".to_string(),
         };
-        (Index(run.first().0 + offset as u64), text)
+        (Index(entries.first().0 + offset as u64), text)
     })
 }
 
@@ -159,7 +160,11 @@ impl LogWords {
         let leadership_claim = |(node, (epoch, leader)): (&NodeId, &(Epoch, Option<NodeId>))| {
             (*leader == Some(*node)).then_some((*epoch, *node))
         };
-        let newest_claim = self.leaders.iter().filter_map(leadership_claim).max();
+        let newest_claim = self
+            .reported_leaders
+            .iter()
+            .filter_map(leadership_claim)
+            .max();
         newest_claim
             .map(|(_, node)| node)
             .ok_or_else(|| "nobody was told that it leads".to_string())
@@ -220,15 +225,15 @@ impl LogWords {
     }
 
     fn take_snapshot(&mut self, node: NodeId) -> Result<Manifest, String> {
-        let run = self
+        let last_entries = self
             .last_committed_runs
             .get(&node)
             .ok_or("it was told nothing")?;
         let members = self.committed_members.get(&node).cloned();
         let manifest = Manifest {
-            id: SnapshotId(u128::from(node.0) << 64 | u128::from(run.last().0)),
-            index: run.last(),
-            epoch: run.epoch(),
+            id: SnapshotId(u128::from(node.0) << 64 | u128::from(last_entries.last().0)),
+            index: last_entries.last(),
+            epoch: last_entries.epoch(),
             members: members.unwrap_or_default(),
             coming: Vec::new(),
             size: 0,
@@ -263,16 +268,21 @@ where
     fn told(&mut self, node: NodeId, event: &Event) {
         let mut completed_token = None;
         match event {
-            Event::Committed(run) => {
-                let entries = entry_texts(run).map(|(index, text)| ((index, node), text));
-                self.committed.extend(entries);
-                if run.kind() == EntryKind::Membership
-                    && let Some(members) = run.iter().last().and_then(Membership::from_entry)
+            Event::Committed(committed_entries) => {
+                let entries =
+                    entry_texts(committed_entries).map(|(index, text)| ((index, node), text));
+                self.committed_texts.extend(entries);
+                if committed_entries.kind() == EntryKind::Membership
+                    && let Some(members) = committed_entries
+                        .iter()
+                        .last()
+                        .and_then(Membership::from_entry)
                 {
                     self.committed_members.insert(node, members);
                 }
-                self.last_committed_runs.insert(node, run.clone());
-                self.complete_proposals(node, run.last());
+                self.last_committed_runs
+                    .insert(node, committed_entries.clone());
+                self.complete_proposals(node, committed_entries.last());
             }
             Event::Appended { token, first, .. } => {
                 self.proposal_indexes.insert(*token, *first);
@@ -284,20 +294,20 @@ where
                 }
             }
             Event::LeaderChanged { epoch, leader } => {
-                self.leaders.insert(node, (*epoch, *leader));
+                self.reported_leaders.insert(node, (*epoch, *leader));
             }
             Event::MembersChanged { index, members } => {
                 if *index == Index::ZERO {
                     // The initial membership is in no entry.
                     self.committed_members.insert(node, (**members).clone());
                 }
-                self.members.insert(node, (**members).clone());
+                self.reported_members.insert(node, (**members).clone());
             }
             Event::Restore(manifest) => {
                 self.restored_indexes.insert(node, manifest.index);
                 // The state is replaced: entries beyond the snapshot are gone with the old one.
                 let snapshot_index = manifest.index;
-                self.committed
+                self.committed_texts
                     .retain(|(index, reporter), _| *reporter != node || *index <= snapshot_index);
                 self.snapshots.insert(node, (**manifest).clone());
                 let (_, members) = manifest.newest();
@@ -327,10 +337,11 @@ where
 
     fn crashed(&mut self, node: NodeId) {
         self.pending_requests.retain(|_, at_node| *at_node != node);
-        self.leaders.remove(&node);
+        self.reported_leaders.remove(&node);
         self.last_committed_runs.remove(&node);
         self.read_indexes.remove(&node);
-        self.committed.retain(|(_, reporter), _| *reporter != node);
+        self.committed_texts
+            .retain(|(_, reporter), _| *reporter != node);
     }
 
     fn expect(&self, words: &[&str]) -> Option<Result<(), String>> {

@@ -27,9 +27,11 @@ const KEYWORDS_BEFORE_NODE: [&str; 9] = [
 /// them would hold vacuously.
 fn named_nodes<'a>(words: &'a [&'a str]) -> impl Iterator<Item = &'a str> {
     let pairs = words.windows(2).map(|pair| (pair[0], pair[1]));
-    let node_positions = pairs.filter(|(keyword, _)| KEYWORDS_BEFORE_NODE.contains(keyword));
+    let node_keyword_pairs = pairs.filter(|(keyword, _)| KEYWORDS_BEFORE_NODE.contains(keyword));
     let is_node_name = |word: &&str| matches!(word.as_bytes(), [b'a'..=b'z']);
-    node_positions.map(|(_, word)| word).filter(is_node_name)
+    node_keyword_pairs
+        .map(|(_, word)| word)
+        .filter(is_node_name)
 }
 
 impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
@@ -51,7 +53,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
                     .typed
                     .in_flight()
                     .iter()
-                    .find(|(_, packet)| Self::matches(packet, &pattern))
+                    .find(|(_, packet)| Self::matches_pattern(packet, &pattern))
                 {
                     None => Ok(()),
                     Some((_, packet)) => Err(format!(

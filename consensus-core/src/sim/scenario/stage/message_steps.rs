@@ -20,7 +20,7 @@ use alloc::{
 };
 
 impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
-    pub(super) fn matches(packet: &Packet<A::Message>, pattern: &MessagePattern) -> bool {
+    pub(super) fn matches_pattern(packet: &Packet<A::Message>, pattern: &MessagePattern) -> bool {
         let matches_node = |endpoint: Option<NodeId>, node_index: u16| {
             endpoint.is_none_or(|node| node.0 == node_index + 1)
         };
@@ -45,11 +45,13 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
     /// The oldest matching message on each link.
     pub(super) fn matching_slots(&self, pattern: &MessagePattern) -> Result<Vec<u32>, String> {
         self.validate_pattern(pattern)?;
-        let mut links = Vec::new();
+        let mut seen_links = Vec::new();
         let mut slots = Vec::new();
         for (slot, packet) in self.world.typed.in_flight() {
-            if Self::matches(packet, pattern) && !links.contains(&(packet.from, packet.to)) {
-                links.push((packet.from, packet.to));
+            if Self::matches_pattern(packet, pattern)
+                && !seen_links.contains(&(packet.from, packet.to))
+            {
+                seen_links.push((packet.from, packet.to));
                 slots.push(slot);
             }
         }
@@ -133,7 +135,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
                     .typed
                     .in_flight()
                     .iter()
-                    .filter(|(_, packet)| Self::matches(packet, pattern))
+                    .filter(|(_, packet)| Self::matches_pattern(packet, pattern))
                     .map(|(slot, _)| *slot)
                     .collect();
                 for slot in slots {
@@ -193,7 +195,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
                 && !self
                     .held_patterns
                     .iter()
-                    .any(|pattern| Self::matches(packet, pattern))
+                    .any(|pattern| Self::matches_pattern(packet, pattern))
         };
         packets
             .iter()

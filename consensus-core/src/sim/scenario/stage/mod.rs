@@ -44,7 +44,7 @@ pub(super) struct ScenarioCluster<A: Algorithm, W> {
     release_times: Vec<(u64, u64)>,
     rng: Chance,
     /// Whether syncs take their configured time. False while the cluster runs freely.
-    is_timed: bool,
+    syncs_take_time: bool,
     /// Whether a valid final step has run, followed only by expectations.
     pub(super) is_ended: bool,
 }
@@ -58,7 +58,7 @@ pub(super) fn validate_line<A: Algorithm, W: Words<A>>(
         return Ok(());
     }
     match step::parse(line)? {
-        Step::Algorithm(names) if !names.iter().any(|name| name == A::NAME) => {
+        Step::Algorithm(algorithm_names) if !algorithm_names.iter().any(|name| name == A::NAME) => {
             Err(format!("this is not {}", A::NAME))
         }
         Step::Nodes { options, .. } => {
@@ -151,7 +151,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             held_ids: Vec::new(),
             release_times: Vec::new(),
             rng: Chance::new(1, 1),
-            is_timed: false,
+            syncs_take_time: false,
             is_ended: false,
         };
         for node_index in 0..usize::from(node_count) {
@@ -201,7 +201,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         if !matches!(step, Step::Pass(_)) {
             self.world.now += 1_000_000;
         }
-        self.is_timed = !step.runs_freely();
+        self.syncs_take_time = !step.runs_freely();
         if !matches!(step, Step::Expect(_)) {
             self.is_ended = false;
         }
@@ -251,7 +251,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
                 let text = "its disk is emptied".to_string();
                 self.world
                     .trace_event(Some(node_index), || What::Fault(text));
-                self.forget_wiped(node_index);
+                self.forget_node_if_wiped(node_index);
             }
             Step::Reclaim(node) => {
                 let node_index = self.node_index(node)?;
@@ -259,11 +259,14 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
                 self.input(node_index, Input::Reclaim(reclaim_before))?;
             }
             Step::ReportUnreachable {
-                lost: lost_node,
-                at: at_node,
+                unreachable_node,
+                observer,
             } => {
-                self.node_index(lost_node)?;
-                self.input(self.node_index(at_node)?, Input::Unreachable(lost_node))?;
+                self.node_index(unreachable_node)?;
+                self.input(
+                    self.node_index(observer)?,
+                    Input::Unreachable(unreachable_node),
+                )?;
             }
             Step::Tick { timer, node } => self.tick(&timer, node)?,
             Step::Advance(duration) => self.advance(duration)?,
@@ -274,10 +277,10 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
                 }
                 self.is_ended = true;
             }
-            Step::Until(expect) => self.run_until_expected(&expect)?,
+            Step::Until(expectation) => self.run_until_expected(&expectation)?,
             Step::Run(duration) => self.run_for(duration)?,
             Step::Elect(node) => self.elect(node)?,
-            Step::Expect(expect) => return self.check_expectation(&expect),
+            Step::Expect(expectation) => return self.check_expectation(&expectation),
             Step::Breaks(property, step) => return self.expect_violation(&property, *step, line),
             Step::Contract(words) => {
                 let words: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -320,7 +323,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
                 self.is_ended = true;
                 Ok(())
             }
-            Err(other) => Err(other),
+            Err(other_error) => Err(other_error),
         }
     }
 

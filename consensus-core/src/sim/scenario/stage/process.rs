@@ -37,11 +37,11 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         self.world.nodes[node_index].pause_depth = 0;
         self.timing.syncs_in_flight[node_index] = None;
         self.vocabulary.crashed(self.world.nodes[node_index].id);
-        self.forget_wiped(node_index);
+        self.forget_node_if_wiped(node_index);
     }
 
     /// Makes the contract forget a node's state once both its process and its disk are gone.
-    pub(super) fn forget_wiped(&mut self, node_index: usize) {
+    pub(super) fn forget_node_if_wiped(&mut self, node_index: usize) {
         let node = &self.world.nodes[node_index];
         if !node.is_up && node.disk.damage.is_some() {
             self.vocabulary.wiped(node.id);
@@ -105,13 +105,13 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
     }
 
     pub(super) fn advance(&mut self, duration: Duration) -> Result<(), String> {
-        let end = self.world.now() + duration;
+        let end_time = self.world.now() + duration;
         while let Some((deadline, node_index)) = self.next_timer()
-            && deadline <= end
+            && deadline <= end_time
         {
             self.expire(deadline, node_index)?;
         }
-        self.world.now = end.as_nanos();
+        self.world.now = end_time.as_nanos();
         Ok(())
     }
 
@@ -163,23 +163,23 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
 
     /// Runs freely for `duration`.
     pub(super) fn run_for(&mut self, duration: Duration) -> Result<(), String> {
-        let end = self.world.now() + duration;
+        let end_time = self.world.now() + duration;
         let has_elapsed = |cluster: &mut Self| {
             let next_deadline = cluster.next_timer().map(|(deadline, _)| deadline);
             cluster.deliverable_slots().is_empty()
-                && next_deadline.is_none_or(|deadline| deadline > end)
+                && next_deadline.is_none_or(|deadline| deadline > end_time)
         };
         if !self.run_until(has_elapsed)? {
             return Err(self.describe_pending_work());
         }
-        self.world.now = self.world.now.max(end.as_nanos());
+        self.world.now = self.world.now.max(end_time.as_nanos());
         Ok(())
     }
 
     /// Delivers messages in random order, and fires timers when nothing is in flight. Returns
     /// whether `is_done` became true in time.
     fn run_until(&mut self, is_done: impl Fn(&mut Self) -> bool) -> Result<bool, String> {
-        let end = self.world.now() + CONVERGENCE_TIMEOUT;
+        let end_time = self.world.now() + CONVERGENCE_TIMEOUT;
         for _ in 0..STEPS_MAX {
             if is_done(self) {
                 return Ok(true);
@@ -187,7 +187,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             let deliverable_slots = self.deliverable_slots();
             match (self.rng.pick(&deliverable_slots), self.next_timer()) {
                 (Some(slot), _) => self.deliver_if_open(slot)?,
-                (None, Some((deadline, node_index))) if deadline <= end => {
+                (None, Some((deadline, node_index))) if deadline <= end_time => {
                     self.expire(deadline, node_index)?
                 }
                 (None, _) => return Ok(false),
@@ -200,7 +200,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
     /// Delivers messages in order and fires only the timers of `node`, until it leads.
     pub(super) fn elect(&mut self, node: NodeId) -> Result<(), String> {
         let node_index = self.node_index(node)?;
-        let end = self.world.now() + CONVERGENCE_TIMEOUT;
+        let end_time = self.world.now() + CONVERGENCE_TIMEOUT;
         for _ in 0..STEPS_MAX {
             let process = self.world.typed.processes[node_index].as_ref();
             let process = process.ok_or("it is down")?;
@@ -210,7 +210,9 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             let next_deadline = self.world.next_wake(node_index);
             match (self.deliverable_slots().first(), next_deadline) {
                 (Some(slot), _) => self.deliver_if_open(*slot)?,
-                (None, Some(deadline)) if deadline <= end => self.expire(deadline, node_index)?,
+                (None, Some(deadline)) if deadline <= end_time => {
+                    self.expire(deadline, node_index)?
+                }
                 (None, _) => break,
             }
         }

@@ -31,7 +31,7 @@ pub(super) struct Timing {
     /// For each node, the end time and last LSN of the sync in progress.
     pub(super) syncs_in_flight: Vec<Option<(u64, Lsn)>>,
     /// Each link's delay in nanoseconds, and its loss rate.
-    links: Vec<(u64, Rate)>,
+    link_settings: Vec<(u64, Rate)>,
 }
 
 impl Timing {
@@ -40,7 +40,7 @@ impl Timing {
             seed: 1,
             sync_modes: vec![SyncMode::Immediate; node_count],
             syncs_in_flight: vec![None; node_count],
-            links: vec![(NANOS_PER_MS, Rate(0)); node_count * node_count],
+            link_settings: vec![(NANOS_PER_MS, Rate(0)); node_count * node_count],
         }
     }
 
@@ -51,11 +51,13 @@ impl Timing {
                 *sync_mode = SyncMode::Immediate;
             }
         }
-        self.links.iter_mut().for_each(|link| link.1 = Rate(0));
+        self.link_settings
+            .iter_mut()
+            .for_each(|link| link.1 = Rate(0));
     }
 
-    fn link(&self, from: usize, to: usize) -> (u64, Rate) {
-        self.links[from * self.sync_modes.len() + to]
+    fn delay_and_loss_rate(&self, from: usize, to: usize) -> (u64, Rate) {
+        self.link_settings[from * self.sync_modes.len() + to]
     }
 
     /// A random number generator seeded by the ID of one message or sync. Its values thus depend
@@ -99,14 +101,16 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             .rev()
             .find(|(id, _)| *id == packet.id);
         let departed_at = release.map_or(packet.sent_at, |(_, released_at)| *released_at);
-        let (delay_nanos, _) = self.timing.link(packet.from.into(), packet.to.into());
+        let (delay_nanos, _) = self
+            .timing
+            .delay_and_loss_rate(packet.from.into(), packet.to.into());
         departed_at
             + self
                 .timing
                 .jittered(delay_nanos, purpose::NETWORK, packet.id)
     }
 
-    fn next_due(&self) -> Option<(u64, NextEvent)> {
+    fn next_due_event(&self) -> Option<(u64, NextEvent)> {
         let syncs = self.timing.syncs_in_flight.iter().enumerate();
         let syncs = syncs
             .filter_map(|(node_index, sync)| Some(((*sync)?.0, NextEvent::Synced(node_index))));
@@ -127,7 +131,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
 
     /// The time until the next event, or `None` if there is none.
     pub(in crate::sim::scenario) fn time_until_next_event(&self) -> Option<Duration> {
-        let (due_at, _) = self.next_due()?;
+        let (due_at, _) = self.next_due_event()?;
         Some(Duration::from_nanos(due_at.saturating_sub(self.world.now)))
     }
 
@@ -144,10 +148,10 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
     }
 
     pub(super) fn pass_time(&mut self, duration: Duration) -> Result<(), String> {
-        let end = self.world.now + duration.as_nanos() as u64;
+        let end_nanos = self.world.now + duration.as_nanos() as u64;
         self.settle()?;
-        while let Some((due_at, event)) = self.next_due()
-            && due_at <= end
+        while let Some((due_at, event)) = self.next_due_event()
+            && due_at <= end_nanos
         {
             self.world.now = self.world.now.max(due_at);
             match event {
@@ -157,7 +161,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             }
             self.settle()?;
         }
-        self.world.now = end;
+        self.world.now = end_nanos;
         Ok(())
     }
 
@@ -199,7 +203,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         self.release_times
             .retain(|(released_id, _)| *released_id != id);
         let (from, to) = (usize::from(packet.from), usize::from(packet.to));
-        let (_, loss_rate) = self.timing.link(from, to);
+        let (_, loss_rate) = self.timing.delay_and_loss_rate(from, to);
         let is_lost = self.timing.rng_for(purpose::FAULT, id).hits(loss_rate);
         if is_lost || !self.world.network.is_open(from, to) {
             self.trace_loss(&packet);
@@ -214,12 +218,12 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         (0..self.timing.sync_modes.len()).find(|node_index| {
             let node = &self.world.nodes[*node_index];
             let is_syncing = self.timing.syncs_in_flight[*node_index].is_some();
-            let needs_sync = node.disk.is_dirty() && (!self.is_timed || !is_syncing);
+            let needs_sync = node.disk.is_dirty() && (!self.syncs_take_time || !is_syncing);
             node.is_up
                 && match self.timing.sync_modes[*node_index] {
                     SyncMode::Manual => false,
                     SyncMode::Immediate => node.disk.is_dirty(),
-                    SyncMode::Delayed(_) => needs_sync || is_syncing && !self.is_timed,
+                    SyncMode::Delayed(_) => needs_sync || is_syncing && !self.syncs_take_time,
                 }
         })
     }
@@ -229,7 +233,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
     pub(super) fn sync_automatically(&mut self, node_index: usize) -> Result<(), String> {
         let now = self.world.now;
         match self.timing.sync_modes[node_index] {
-            SyncMode::Delayed(duration_nanos) if self.is_timed => {
+            SyncMode::Delayed(duration_nanos) if self.syncs_take_time => {
                 let target_lsn = self.world.nodes[node_index].disk.start_sync();
                 let sync_id = target_lsn.0 << 8 | node_index as u64;
                 let duration_nanos = self.timing.jittered(duration_nanos, purpose::DISK, sync_id);
@@ -245,11 +249,11 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
 
     /// The directed links that `link` selects.
     fn selected_links(&self, link: &Link) -> Result<Vec<(usize, usize)>, String> {
-        let endpoints = |end: Option<NodeId>| match end {
+        let indexes_of = |endpoint: Option<NodeId>| match endpoint {
             Some(node) => self.node_indexes(NodeSelector::One(node)),
             None => self.node_indexes(NodeSelector::All),
         };
-        let (from, to) = (endpoints(link.from)?, endpoints(link.to)?);
+        let (from, to) = (indexes_of(link.from)?, indexes_of(link.to)?);
         let pairs = from
             .iter()
             .flat_map(|from| to.iter().map(|to| (*from, *to)));
@@ -264,7 +268,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
     pub(super) fn set_delay(&mut self, link: &Link, duration: Duration) -> Result<(), String> {
         for (from, to) in self.selected_links(link)? {
             let node_count = self.timing.sync_modes.len();
-            self.timing.links[from * node_count + to].0 = duration.as_nanos() as u64;
+            self.timing.link_settings[from * node_count + to].0 = duration.as_nanos() as u64;
         }
         Ok(())
     }
@@ -272,7 +276,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
     pub(super) fn set_loss_rate(&mut self, link: &Link, rate: Rate) -> Result<(), String> {
         for (from, to) in self.selected_links(link)? {
             let node_count = self.timing.sync_modes.len();
-            self.timing.links[from * node_count + to].1 = rate;
+            self.timing.link_settings[from * node_count + to].1 = rate;
         }
         Ok(())
     }
