@@ -116,6 +116,7 @@ pub enum BackupError {
         "this node keeps no state that could be backed up: only raft, multipaxos and shards do, \
          and only with a data directory"
     )]
+    #[doc(alias = "NoPersistentState")]
     NothingKept,
     /// Most nodes run groups, but not the default group 0.
     #[error(
@@ -130,6 +131,7 @@ pub enum BackupError {
     NoShards,
     /// Not all shards respond.
     #[error("not every shard responds: each needs a majority of its replicas")]
+    #[doc(alias = "ShardsUnavailable")]
     ShardsUnled,
     /// Every attempt at a consistent cut was rejected or interrupted by an election.
     #[error(
@@ -148,6 +150,7 @@ pub enum BackupError {
     Empty,
     /// The node could not write its state to its own disk first.
     #[error("the node could not write a snapshot: {0}; free space in its data directory")]
+    #[doc(alias = "SnapshotWriteFailed")]
     NotKept(String),
     /// There is no leader, so the set of acknowledged writes is unknown.
     #[error(
@@ -178,6 +181,7 @@ pub enum BackupError {
     },
     /// A node sent an invalid response.
     #[error("node {0} sent an invalid response to a backup request")]
+    #[doc(alias = "InvalidResponse")]
     Nonsense(NodeId),
     /// The source node lacks acknowledged writes and is not receiving them.
     #[error("node {0} is not catching up with the leader: check its connections and its disk")]
@@ -187,6 +191,7 @@ pub enum BackupError {
         "node {node} did not list its groups ({reason}), so a group could be missing from the \
          backup: start the node, or allow for nodes that are down"
     )]
+    #[doc(alias = "GroupListingFailed")]
     Unlisted {
         /// One of those nodes.
         node: NodeId,
@@ -248,7 +253,7 @@ fn parse_node_status(node: NodeId, status: &str) -> Result<Option<NodeStatus>, B
     let groups = status["groups"]
         .as_array()
         .filter(|groups| !groups.is_empty());
-    if groups.is_some_and(|groups| groups.iter().all(|hosted| hosted["group"] != 0)) {
+    if groups.is_some_and(|groups| groups.iter().all(|hosted_group| hosted_group["group"] != 0)) {
         return Err(BackupError::NoGroup);
     }
     // A node that has just started reports neither its log nor its protocol status.
@@ -258,7 +263,7 @@ fn parse_node_status(node: NodeId, status: &str) -> Result<Option<NodeStatus>, B
     if log.is_null() && status.get("log").is_some() && has_protocol_status {
         return Err(BackupError::NothingKept);
     }
-    let parsed = log["applied"].as_u64().map(|applied| NodeStatus {
+    let node_status = log["applied"].as_u64().map(|applied| NodeStatus {
         node,
         is_leader: log["role"] == "leader",
         applied,
@@ -268,7 +273,7 @@ fn parse_node_status(node: NodeId, status: &str) -> Result<Option<NodeStatus>, B
         disk_full: status["disk_full"] == true,
         reports_version: status["version"].is_string(),
     });
-    Ok(parsed)
+    Ok(node_status)
 }
 
 impl Client {
@@ -300,8 +305,8 @@ impl Client {
     ) -> Result<Backup, BackupError> {
         let (target, unresponsive_nodes) =
             (AsyncTarget::create(file)?, UnresponsiveNodes::default());
-        let copy = self.copy_group(&target, 0, options, progress, &unresponsive_nodes);
-        let (backup, _) = copy.await?;
+        let copy_future = self.copy_group(&target, 0, options, progress, &unresponsive_nodes);
+        let (backup, _) = copy_future.await?;
         Ok(backup.moved_to(&target.run_blocking(Target::publish).await?))
     }
 
@@ -335,11 +340,11 @@ impl Client {
         timeout: Duration,
         unresponsive_nodes: &UnresponsiveNodes,
     ) -> Result<Index, BackupError> {
-        let id = crate::random::bytes().map_err(|source| BackupError::Io {
+        let id_bytes = crate::random::bytes().map_err(|source| BackupError::Io {
             file: PathBuf::new(),
             source,
         })?;
-        let client_id = ClientId(u128::from_le_bytes(id));
+        let client_id = ClientId(u128::from_le_bytes(id_bytes));
         let started_at = Instant::now();
         let deadline = started_at + timeout;
         // An unresponsive node is skipped only at first, because it may have returned.
@@ -421,9 +426,9 @@ impl Client {
         node: NodeId,
         unresponsive_nodes: &UnresponsiveNodes,
     ) -> Result<Option<NodeStatus>, BackupError> {
-        let text = self.inspect(node, RESPONSE_TIMEOUT).await;
-        unresponsive_nodes.record_result(node, &text);
-        text.map_or(Ok(None), |text| parse_node_status(node, &text))
+        let inspect_result = self.inspect(node, RESPONSE_TIMEOUT).await;
+        unresponsive_nodes.record_result(node, &inspect_result);
+        inspect_result.map_or(Ok(None), |text| parse_node_status(node, &text))
     }
 }
 
@@ -464,11 +469,11 @@ mod tests {
                 "{incomplete_status}"
             );
         }
-        let leader =
+        let leader_result =
             parse_status(r#"{ "status": "…", "log": { "role": "leader", "applied": 7 } }"#);
         let is_leader_parsed =
-            matches!(&leader, Ok(Some(parsed)) if parsed.is_leader && parsed.applied == 7);
-        assert!(is_leader_parsed, "{leader:?}");
+            matches!(&leader_result, Ok(Some(status)) if status.is_leader && status.applied == 7);
+        assert!(is_leader_parsed, "{leader_result:?}");
     }
 
     /// Regression test: the backup failed after 30 s and advised creating a new cluster.
@@ -518,12 +523,13 @@ mod tests {
     async fn a_backup_prefers_sources_newer_than_the_first_release() {
         let ca = ClusterCa::generate(CLUSTER).unwrap();
         let identity = ca.issue(Role::Operator).unwrap();
-        let leader = r#"{ "version": "0.1.1", "log": { "role": "leader", "applied": 7 } }"#;
-        let follower = r#"{ "version": "0.1.1", "log": { "role": "follower", "applied": 7 } }"#;
-        let old_follower = r#"{ "log": { "role": "follower", "applied": 9 } }"#;
+        let leader_status = r#"{ "version": "0.1.1", "log": { "role": "leader", "applied": 7 } }"#;
+        let follower_status =
+            r#"{ "version": "0.1.1", "log": { "role": "follower", "applied": 7 } }"#;
+        let old_follower_status = r#"{ "log": { "role": "follower", "applied": 9 } }"#;
         for (statuses, expected_source) in [
-            ([leader, follower, old_follower], 2),
-            ([leader, old_follower, old_follower], 1),
+            ([leader_status, follower_status, old_follower_status], 2),
+            ([leader_status, old_follower_status, old_follower_status], 1),
         ] {
             let nodes = [1, 2, 3].map(|id| bind(id, ca.issue(Role::Node(NodeId(id))).unwrap()));
             for (node, status) in nodes.iter().zip(statuses) {
@@ -566,7 +572,7 @@ mod tests {
             .await;
         let names_full_disk = |reason: &str| reason.contains("node 1 leads, and its disk is full");
         assert!(
-            matches!(&result, Err(BackupError::NotKept(why)) if names_full_disk(why)),
+            matches!(&result, Err(BackupError::NotKept(reason)) if names_full_disk(reason)),
             "{result:?}"
         );
     }

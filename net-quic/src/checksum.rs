@@ -55,7 +55,7 @@ impl ChecksumReport {
     fn majority(&self) -> Option<(NodeId, u64)> {
         let count_with_checksum = |value| {
             self.known_checksums()
-                .filter(|(_, other)| *other == value)
+                .filter(|(_, other_value)| *other_value == value)
                 .count()
         };
         let is_majority =
@@ -75,19 +75,21 @@ impl ChecksumReport {
     pub fn diverged(&self) -> Vec<NodeId> {
         let majority = self.majority();
         let differs = |value| match majority {
-            Some((_, majority)) => value != majority,
-            None => self.known_checksums().any(|(_, other)| other != value),
+            Some((_, majority_value)) => value != majority_value,
+            None => self
+                .known_checksums()
+                .any(|(_, other_value)| other_value != value),
         };
-        let diverged = self.known_checksums().filter(|(_, value)| differs(*value));
-        diverged.map(|(node, _)| node).collect()
+        let diverged_replicas = self.known_checksums().filter(|(_, value)| differs(*value));
+        diverged_replicas.map(|(node, _)| node).collect()
     }
 
     /// The members that have reported no checksum. They may or may not have diverged.
     #[must_use]
     pub fn unknown(&self) -> Vec<NodeId> {
         let replicas = self.replicas.iter();
-        let unknown = replicas.filter(|(_, checksum)| checksum.is_err());
-        unknown.map(|(node, _)| *node).collect()
+        let unknown_replicas = replicas.filter(|(_, checksum)| checksum.is_err());
+        unknown_replicas.map(|(node, _)| *node).collect()
     }
 }
 
@@ -104,19 +106,23 @@ impl fmt::Display for ChecksumReport {
             let nodes: Vec<_> = nodes.iter().map(|node| format!("node {node}")).collect();
             nodes.join(", ")
         };
-        let (index, diverged) = (self.index, self.diverged());
-        match (self.majority(), &diverged[..]) {
+        let (index, diverged_nodes) = (self.index, self.diverged());
+        match (self.majority(), &diverged_nodes[..]) {
             _ if self.all_agree() => write!(f, "all replicas agree at index {index}"),
             (_, []) => write!(
                 f,
                 "unknown at index {index}: {}",
                 format_nodes(&self.unknown())
             ),
-            (Some(_), _) => write!(f, "DIVERGED at index {index}: {}", format_nodes(&diverged)),
+            (Some(_), _) => write!(
+                f,
+                "DIVERGED at index {index}: {}",
+                format_nodes(&diverged_nodes)
+            ),
             (None, _) => write!(
                 f,
                 "DIVERGED at index {index}, without a majority: {}",
-                format_nodes(&diverged)
+                format_nodes(&diverged_nodes)
             ),
         }
     }
@@ -281,8 +287,9 @@ impl Client {
 }
 
 fn member_ids(status: &Value) -> BTreeSet<NodeId> {
-    let lists = ["voters", "outgoing", "learners"].map(|kind| status["members"][kind].as_array());
-    let members = lists.into_iter().flatten().flatten();
+    let member_lists =
+        ["voters", "outgoing", "learners"].map(|kind| status["members"][kind].as_array());
+    let members = member_lists.into_iter().flatten().flatten();
     let ids = members.filter_map(|member| u16::try_from(member["node"].as_u64()?).ok());
     ids.map(NodeId).collect()
 }
@@ -295,25 +302,29 @@ enum Progress {
 }
 
 fn checksum_progress(status: &Value, index: Index) -> Progress {
-    let unknown = |reason: &str| Progress::Finished(Err(reason.to_owned()));
+    let unknown_because = |reason: &str| Progress::Finished(Err(reason.to_owned()));
     let Some(recent_records) = status["checksums"]["recent"].as_array() else {
-        return unknown("the node has no replica that supports checksums; upgrade or start it");
+        return unknown_because(
+            "the node has no replica that supports checksums; upgrade or start it",
+        );
     };
     let Some(record) = recent_records
         .iter()
         .find(|record| record["index"] == index.0)
     else {
         return match status["log"]["applied"].as_u64() >= Some(index.0) {
-            true => unknown("the node passed this index in a snapshot or a restart; try again"),
+            true => {
+                unknown_because("the node passed this index in a snapshot or a restart; try again")
+            }
             false => Progress::Waiting("the node has not applied this index yet"),
         };
     };
     match (record["value"].as_str(), record["error"].as_str()) {
         (Some(value), _) => match u64::from_str_radix(value, 16) {
             Ok(value) => Progress::Finished(Ok(value)),
-            Err(_) => unknown("the node reported an invalid checksum"),
+            Err(_) => unknown_because("the node reported an invalid checksum"),
         },
-        (None, Some(error)) => unknown(error),
+        (None, Some(error)) => unknown_because(error),
         (None, None) => Progress::Waiting("still computing; allow more time"),
     }
 }
@@ -335,14 +346,20 @@ mod tests {
 
     #[test]
     fn a_report_names_the_minority_and_never_takes_unknown_for_equal() {
-        let (a, b) = (Some(1), Some(2));
-        assert!(verdict(&[a, a, a]).0);
+        let (checksum_a, checksum_b) = (Some(1), Some(2));
+        assert!(verdict(&[checksum_a, checksum_a, checksum_a]).0);
         for (checksums, expected) in [
-            (&[b, a, a][..], "DIVERGED at index 9: node 1"),
-            (&[a, a, None], "unknown at index 9: node 3"),
+            (
+                &[checksum_b, checksum_a, checksum_a][..],
+                "DIVERGED at index 9: node 1",
+            ),
+            (
+                &[checksum_a, checksum_a, None],
+                "unknown at index 9: node 3",
+            ),
             (&[None], "unknown at index 9: node 1"),
             (
-                &[a, b, None],
+                &[checksum_a, checksum_b, None],
                 "DIVERGED at index 9, without a majority: node 1, node 2",
             ),
         ] {

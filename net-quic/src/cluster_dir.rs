@@ -164,13 +164,13 @@ impl ClusterDir {
         }
     }
 
-    /// Creates the directory, and lets `seed` write the nodes' initial data. Returns false, and
+    /// Creates the directory, and lets `write_initial_data` write the nodes' initial data. Returns false, and
     /// changes nothing, if the directory already exists.
     ///
     /// It is built under a temporary name and then renamed, so it is never seen incomplete.
     pub(crate) fn create<E: From<ClusterDirError>>(
         &self,
-        seed: impl FnOnce(&Self) -> Result<(), E>,
+        write_initial_data: impl FnOnce(&Self) -> Result<(), E>,
     ) -> Result<bool, E> {
         let io_error = |source| ClusterDirError::Io {
             dir: self.dir.clone(),
@@ -190,7 +190,7 @@ impl ClusterDir {
         let populate_result = staging_dir
             .populate()
             .map_err(E::from)
-            .and_then(|()| seed(&staging_dir));
+            .and_then(|()| write_initial_data(&staging_dir));
         let rename_result = populate_result.and_then(|()| {
             match atomic_rename::rename_durably(&staging_dir.dir, &self.dir) {
                 Err(_) if self.dir.exists() && staging_dir.dir.exists() => Ok(false),
@@ -205,11 +205,11 @@ impl ClusterDir {
 
     /// Creates all certificates and data directories.
     fn populate(&self) -> Result<(), ClusterDirError> {
-        let id = crate::random::bytes().map_err(|source| ClusterDirError::Io {
+        let id_bytes = crate::random::bytes().map_err(|source| ClusterDirError::Io {
             dir: self.dir.clone(),
             source,
         })?;
-        let cluster = ClusterId(u128::from_le_bytes(id));
+        let cluster = ClusterId(u128::from_le_bytes(id_bytes));
         let authority = ClusterCa::generate(cluster)?;
         authority.save(&self.dir)?;
         let node_roles = self.addresses.keys().copied().map(Role::Node);
@@ -231,15 +231,16 @@ impl ClusterDir {
     }
 
     fn identity_paths(&self, role: Role) -> (PathBuf, PathBuf) {
-        let name = role.to_string().replace('/', "-");
+        let file_stem = role.to_string().replace('/', "-");
         (
-            self.dir.join(format!("{name}.pem")),
-            self.dir.join(format!("{name}.key")),
+            self.dir.join(format!("{file_stem}.pem")),
+            self.dir.join(format!("{file_stem}.key")),
         )
     }
 
     /// A node's data directory.
     #[must_use]
+    #[doc(alias = "data_dir")]
     pub fn data(&self, node: NodeId) -> PathBuf {
         self.dir.join(format!("data-{node}"))
     }
@@ -262,6 +263,7 @@ impl ClusterDir {
     ///
     /// # Errors
     /// If no socket can be opened, or the certificate cannot be read.
+    #[doc(alias = "operator_client")]
     pub fn operator(&self) -> Result<Client, NetError> {
         self.client_as(Role::Operator)
     }
@@ -272,7 +274,7 @@ impl ClusterDir {
         nodes.extend(self.joined_nodes());
         nodes.extend(self.contacts.clone());
         let client = Client::connect(nodes, &identity, Limits::default(), None)?;
-        let (expiry, owner) = client.renewal_handles();
+        let (expiry_rx, weak_connector) = client.renewal_handles();
         let cluster = self.clone();
         let current_crls = Connector::crls;
         let reload: renewal::Reload<Connector> =
@@ -280,8 +282,8 @@ impl ClusterDir {
         tokio::spawn(renewal::watch(
             cluster,
             role,
-            expiry,
-            owner,
+            expiry_rx,
+            weak_connector,
             current_crls,
             reload,
         ));
@@ -534,19 +536,19 @@ mod tests {
     fn a_directory_with_a_trailing_slash_is_created() {
         let temp_dir = tempfile::tempdir().unwrap();
         let parent = temp_dir.path().join("parent");
-        let with_trailing_slash = parent.join("cluster/");
+        let path_with_slash = parent.join("cluster/");
         let addresses = ["127.0.0.1:1".parse().unwrap()];
-        let cluster = ClusterDir::open_or_create(&with_trailing_slash, &addresses).unwrap();
+        let cluster = ClusterDir::open_or_create(&path_with_slash, &addresses).unwrap();
         assert!(cluster.data(NodeId(1)).is_dir());
         let entries = || fs::read_dir(&parent).unwrap().map(|entry| entry.unwrap());
         assert_eq!(entries().count(), 1, "nothing is left beside it");
 
         // A directory that has appeared meanwhile is kept.
-        let original_ca = fs::read(with_trailing_slash.join("ca.pem")).unwrap();
+        let original_ca = fs::read(path_with_slash.join("ca.pem")).unwrap();
         let create_result = cluster.create(|_| Ok::<_, ClusterDirError>(()));
         assert!(!create_result.unwrap());
         assert_eq!(
-            fs::read(with_trailing_slash.join("ca.pem")).unwrap(),
+            fs::read(path_with_slash.join("ca.pem")).unwrap(),
             original_ca
         );
         assert_eq!(entries().count(), 1);

@@ -66,7 +66,7 @@ impl StopSignals {
     /// Waits for any of the signals.
     async fn recv_any(&mut self) {
         let hangup = self.hangup.as_mut();
-        let hung_up = async {
+        let hangup_future = async {
             match hangup {
                 Some(hangup) => {
                     hangup.recv().await;
@@ -77,7 +77,7 @@ impl StopSignals {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
-            () = hung_up => {}
+            () = hangup_future => {}
         }
     }
 
@@ -209,8 +209,8 @@ impl Handler {
     /// # Errors
     /// Those of `work`.
     pub fn step(&mut self, work: impl Future<Output = anyhow::Result<u8>>) -> anyhow::Result<u8> {
-        let interruptible = self.signals.run_until_signal(boxed(work));
-        self.runtime.block_on(boxed(interruptible))
+        let interruptible_work = self.signals.run_until_signal(boxed(work));
+        self.runtime.block_on(boxed(interruptible_work))
     }
 
     /// Runs the last step, and then drops all tasks.
@@ -250,6 +250,7 @@ impl Handler {
 ///
 /// # Errors
 /// If the signals cannot be handled.
+#[doc(alias = "run_with_stop_flag")]
 pub fn stoppable<T>(work: impl FnOnce(&AtomicBool) -> T) -> anyhow::Result<T> {
     let stop_requested = Arc::new(AtomicBool::new(false));
     let runtime = background_runtime()?;
@@ -268,6 +269,7 @@ pub fn stoppable<T>(work: impl FnOnce(&AtomicBool) -> T) -> anyhow::Result<T> {
 ///
 /// # Errors
 /// When the computation panics, or no thread can be started.
+#[doc(alias = "run_on_thread")]
 pub async fn computed<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> anyhow::Result<T> {
@@ -333,10 +335,10 @@ mod tests {
         // The tests themselves may run under `nohup`.
         let hangup = (!ignores_hangup()).then_some(Signal::HUP);
         for signal in [Signal::TERM].into_iter().chain(hangup) {
-            let is_stopped = stoppable(|stopped| {
-                assert!(!stopped.load(SeqCst));
+            let is_stopped = stoppable(|stop_requested| {
+                assert!(!stop_requested.load(SeqCst));
                 kill_process(getpid(), signal).expect("it is this process");
-                while !stopped.load(SeqCst) {
+                while !stop_requested.load(SeqCst) {
                     thread::yield_now();
                 }
                 true

@@ -1,10 +1,15 @@
 //! Matches the names that people type against known names.
 
-/// The entry of `names` that a word means, exactly or in another common spelling.
-pub fn known<'a>(word: &str, names: &[&'a str]) -> Option<&'a str> {
-    let exact = names.iter().find(|name| **name == word);
-    let find_similar = || names.iter().find(|name| normalize(name) == normalize(word));
-    exact.or_else(find_similar).copied()
+/// The entry of `known_names` that a word means, exactly or in another common spelling.
+#[doc(alias = "find_known_name")]
+pub fn known<'a>(word: &str, known_names: &[&'a str]) -> Option<&'a str> {
+    let exact_match = known_names.iter().find(|name| **name == word);
+    let find_similar = || {
+        known_names
+            .iter()
+            .find(|name| normalize(name) == normalize(word))
+    };
+    exact_match.or_else(find_similar).copied()
 }
 
 /// A name without the differences between usual spellings: `Multi-Paxos`, `2PC`, `two-phase commit`.

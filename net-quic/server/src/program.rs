@@ -44,6 +44,6 @@ pub(crate) fn harness(setting: &str) -> Result<&'static dyn Harness, String> {
 
 /// Whether this program has a baseline called `algorithm`.
 pub(crate) fn is_baseline(algorithm: &str) -> bool {
-    let embedded = EMBEDDED_IN.get();
-    embedded.is_some_and(|(_, harness)| harness.is_baseline(algorithm))
+    let embedding_program = EMBEDDED_IN.get();
+    embedding_program.is_some_and(|(_, harness)| harness.is_baseline(algorithm))
 }

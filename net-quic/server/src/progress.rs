@@ -18,18 +18,20 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Progress of one long action.
 pub struct Progress {
     bar: Option<ProgressBar>,
-    total: u64,
+    total_steps: u64,
     label: String,
     printed_at: Instant,
 }
 
 impl Progress {
-    /// Begins the action `label` with `total` steps of `unit` (such as `seeds`).
-    pub fn new(label: impl Into<String>, total: u64, unit: &str) -> Self {
+    /// Begins the action `label` with `total_steps` steps of `unit` (such as `seeds`).
+    pub fn new(label: impl Into<String>, total_steps: u64, unit: &str) -> Self {
         let label = label.into();
         let bar = Terminal::of_stderr().supports_progress_bars.then(|| {
-            let bar =
-                ProgressBar::with_draw_target(Some(total), ProgressDrawTarget::stderr_with_hz(8));
+            let bar = ProgressBar::with_draw_target(
+                Some(total_steps),
+                ProgressDrawTarget::stderr_with_hz(8),
+            );
             let template =
                 format!("{{prefix:24}} {{wide_bar}} {{pos}}/{{len}} {unit} {{elapsed}} {{msg}}");
             if let Ok(style) = ProgressStyle::with_template(&template) {
@@ -39,17 +41,18 @@ impl Progress {
             bar
         });
         if bar.is_none() {
-            crate::output::eshowln!("{label}: {total} {unit}");
+            crate::output::eshowln!("{label}: {total_steps} {unit}");
         }
         Self {
             bar,
-            total,
+            total_steps,
             label,
             printed_at: Instant::now(),
         }
     }
 
     /// Updates the position and a short message.
+    #[doc(alias = "set_position")]
     pub fn at(&mut self, position: u64, message: &str) {
         match &self.bar {
             Some(bar) => {
@@ -58,7 +61,11 @@ impl Progress {
             }
             None if self.printed_at.elapsed() >= REPORT_INTERVAL => {
                 self.printed_at = Instant::now();
-                crate::output::eshowln!("{}: {position}/{} {message}", self.label, self.total);
+                crate::output::eshowln!(
+                    "{}: {position}/{} {message}",
+                    self.label,
+                    self.total_steps
+                );
             }
             None => {}
         }
@@ -91,10 +98,10 @@ impl Activity {
     fn with_output(
         interval: Duration,
         mut step: String,
-        output: impl Fn(&str, Duration) + Send + 'static,
+        print_report: impl Fn(&str, Duration) + Send + 'static,
     ) -> Self {
         let (step_tx, step_rx) = mpsc::channel();
-        let report = move || {
+        let report_loop = move || {
             let started_at = Instant::now();
             let mut next_report_at = started_at + interval;
             loop {
@@ -105,7 +112,7 @@ impl Activity {
                     Err(RecvTimeoutError::Disconnected) => return,
                 }
                 if Instant::now() >= next_report_at {
-                    output(&step, started_at.elapsed());
+                    print_report(&step, started_at.elapsed());
                     next_report_at = Instant::now() + interval;
                 }
             }
@@ -113,7 +120,7 @@ impl Activity {
         Self {
             step_tx: Some(step_tx),
             // The operation works without reports too.
-            reporter: thread::Builder::new().spawn(report).ok(),
+            reporter: thread::Builder::new().spawn(report_loop).ok(),
         }
     }
 
@@ -156,21 +163,21 @@ impl Drop for Activity {
 mod tests {
     use super::*;
 
-    fn activity(interval: Duration) -> (Activity, mpsc::Receiver<String>) {
+    fn recording_activity(interval: Duration) -> (Activity, mpsc::Receiver<String>) {
         let (line_tx, line_rx) = mpsc::channel();
-        let output = move |step: &str, _| drop(line_tx.send(step.to_owned()));
-        let activity = Activity::with_output(interval, "first".to_owned(), output);
+        let print_report = move |step: &str, _| drop(line_tx.send(step.to_owned()));
+        let activity = Activity::with_output(interval, "first".to_owned(), print_report);
         (activity, line_rx)
     }
 
     #[test]
     fn a_blocked_operation_repeats_its_step_and_a_quick_one_prints_nothing() {
-        let (blocked_activity, line_rx) = activity(Duration::from_millis(1));
+        let (blocked_activity, line_rx) = recording_activity(Duration::from_millis(1));
         assert!(line_rx.iter().take(2).eq(["first", "first"]));
         blocked_activity.step("second");
         assert!(line_rx.iter().any(|line| line == "second"));
 
-        let (quick_activity, line_rx) = activity(Duration::from_secs(3600));
+        let (quick_activity, line_rx) = recording_activity(Duration::from_secs(3600));
         quick_activity.step("second");
         drop(quick_activity);
         assert_eq!(line_rx.iter().count(), 0);

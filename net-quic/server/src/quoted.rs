@@ -20,13 +20,13 @@ mod tests {
 
     #[test]
     fn only_words_that_a_shell_would_change_are_quoted() {
-        for plain in [
+        for plain_word in [
             "cluster/node-1.toml",
             "--at",
             "10.0.0.1:4700,db2:4700",
             "größe",
         ] {
-            assert_eq!(quoted(plain), plain);
+            assert_eq!(quoted(plain_word), plain_word);
         }
         assert_eq!(quoted("my cluster/node-1.toml"), "'my cluster/node-1.toml'");
         assert_eq!(quoted("~/cluster"), "'~/cluster'");
@@ -48,8 +48,8 @@ mod tests {
         for word in words {
             let script = format!("printf %s {}", quoted(word));
             let output = Command::new("sh").args(["-c", &script]).output();
-            let echoed = String::from_utf8(output.expect("there is a shell").stdout);
-            assert_eq!(echoed.as_deref(), Ok(word));
+            let echoed_word = String::from_utf8(output.expect("there is a shell").stdout);
+            assert_eq!(echoed_word.as_deref(), Ok(word));
         }
     }
 }

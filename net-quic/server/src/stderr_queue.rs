@@ -46,12 +46,12 @@ pub(crate) fn flush() {
 /// The default hook would block before it unwinds, and the failed node would never exit.
 fn report_panic(panic: &PanicHookInfo<'_>) {
     let (thread, backtrace) = (thread::current(), Backtrace::capture());
-    let name = thread.name().unwrap_or("<unnamed>");
-    crate::output::eshowln!("thread '{name}' {panic}");
+    let thread_name = thread.name().unwrap_or("<unnamed>");
+    crate::output::eshowln!("thread '{thread_name}' {panic}");
     if backtrace.status() == BacktraceStatus::Captured {
         crate::output::eshow!("{backtrace}");
     }
-    if name == "main" {
+    if thread_name == "main" {
         flush();
     }
 }
@@ -90,7 +90,7 @@ impl Queue {
         let sink = Sink {
             output,
             counts: Arc::clone(&counts),
-            reported_drops: 0,
+            reported_drop_count: 0,
         };
         let builder = NonBlockingBuilder::default().buffered_lines_limit(capacity);
         let (writer, worker) = builder.lossy(true).thread_name("stderr").finish(sink);
@@ -129,7 +129,7 @@ impl Write for &Queue {
 struct Sink<W> {
     output: W,
     counts: Arc<LineCounts>,
-    reported_drops: usize,
+    reported_drop_count: usize,
 }
 
 impl<W: Write> Write for Sink<W> {
@@ -137,16 +137,16 @@ impl<W: Write> Write for Sink<W> {
         // If the terminal or pipe is gone, there is no other place to report that.
         let _ = self.output.write_all(line);
         let written_lines = self.counts.written.load(SeqCst) + 1;
-        let is_due =
+        let is_report_due =
             self.counts.pending() == 1 || written_lines.is_multiple_of(REPORT_INTERVAL_LINES);
         let dropped_lines = self.counts.dropped();
-        if is_due && dropped_lines > self.reported_drops {
+        if is_report_due && dropped_lines > self.reported_drop_count {
             let report = format!(
                 "warning: {} log lines were dropped because standard error was not read in time\n",
-                dropped_lines - self.reported_drops
+                dropped_lines - self.reported_drop_count
             );
             let _ = self.output.write_all(report.as_bytes());
-            self.reported_drops = dropped_lines;
+            self.reported_drop_count = dropped_lines;
         }
         self.counts.written.store(written_lines, SeqCst);
         Ok(line.len())

@@ -114,6 +114,7 @@ fn watch_parent(parent_pid: u32) -> anyhow::Result<()> {
 
 /// Sets the process name to the program's, so that `pgrep` finds it. The parent starts it as
 /// `/proc/self/exe`, so the kernel would call it `exe`.
+#[doc(alias = "set_process_name")]
 pub fn take_name() {
     let program = env::args_os().next().unwrap_or_default();
     if let Some(name) = Path::new(&program).file_name() {
@@ -185,8 +186,8 @@ mod tests {
     #[test]
     fn without_help_from_linux_a_child_dies_with_its_parent() {
         const PARENT_ENV_VAR: &str = "XTASK_TEST_PARENT";
-        if let Ok(parent) = env::var(PARENT_ENV_VAR) {
-            watch_parent(parent.parse().expect("a process ID")).expect("a thread");
+        if let Ok(parent_pid) = env::var(PARENT_ENV_VAR) {
+            watch_parent(parent_pid.parse().expect("a process ID")).expect("a thread");
             crate::output::showln!("\nwatching");
             std::thread::sleep(Duration::from_secs(60));
             return crate::output::showln!("survived");

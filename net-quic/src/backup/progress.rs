@@ -94,8 +94,11 @@ impl fmt::Display for BackupProgress<'_> {
             Self::AwaitingLeader => write!(f, "waiting for a leader"),
             Self::Preparing(node) => write!(f, "node {node} is writing a snapshot"),
             Self::Copying { node, bytes, total } => {
-                let (bytes, total) = (mib(bytes), mib(total));
-                write!(f, "copied {bytes:.1} of {total:.1} MiB from node {node}")
+                let (copied_mib, total_mib) = (mib(bytes), mib(total));
+                write!(
+                    f,
+                    "copied {copied_mib:.1} of {total_mib:.1} MiB from node {node}"
+                )
             }
             Self::CopyingShards { bytes } => write!(f, "copied {:.1} MiB", mib(bytes)),
             Self::Stalled(node, error) => write!(f, "waiting for node {node}: {error}"),

@@ -126,7 +126,7 @@ impl Download<'_> {
         };
         let (source, options) = ((node, manifest.size), self.options);
         let end_offset = start_offset
-            + copy(
+            + copy_chunks(
                 target,
                 source,
                 options,
@@ -177,7 +177,7 @@ impl Download<'_> {
             untried_nodes.partition(|node| self.unresponsive_nodes.contains(*node));
         match self.best_of(responsive_nodes).await {
             None => self.best_of(last_resort_nodes).await,
-            best => best,
+            best_node => best_node,
         }
     }
 
@@ -191,7 +191,7 @@ impl Download<'_> {
         let statuses = statuses.into_iter().flatten().flatten();
         let usable_statuses =
             statuses.filter(|status| status.reports_version || self.tried_nodes.is_empty());
-        let best = usable_statuses.max_by_key(|status| {
+        let best_status = usable_statuses.max_by_key(|status| {
             (
                 status.reports_version,
                 !status.disk_full,
@@ -199,7 +199,7 @@ impl Download<'_> {
                 status.applied,
             )
         });
-        best.map(|status| status.node)
+        best_status.map(|status| status.node)
     }
 }
 
@@ -219,7 +219,7 @@ struct SourceHealth {
     node: NodeId,
     min_index: Index,
     /// The applied index and the received snapshot bytes in the last status.
-    position: Option<(u64, u64)>,
+    last_position: Option<(u64, u64)>,
     stalled_since: Option<Instant>,
 }
 
@@ -228,7 +228,7 @@ impl SourceHealth {
         Self {
             node,
             min_index,
-            position: None,
+            last_position: None,
             stalled_since: None,
         }
     }
@@ -245,29 +245,29 @@ impl SourceHealth {
                 .and_then(|status| {
                     let position = Some((status.applied, status.received_bytes));
                     let has_progressed =
-                        std::mem::replace(&mut self.position, position) != position;
+                        std::mem::replace(&mut self.last_position, position) != position;
                     // A follower that is cut off from the leader would never reach the index.
                     let is_stuck = status.applied < self.min_index.0 && !has_progressed;
                     is_stuck.then_some(BackupError::Behind(self.node))
                 }),
         };
-        let since = self.stalled_since.unwrap_or_else(Instant::now);
-        self.stalled_since = error.is_some().then_some(since);
+        let stall_start = self.stalled_since.unwrap_or_else(Instant::now);
+        self.stalled_since = error.is_some().then_some(stall_start);
         error.zip(self.stalled_since)
     }
 }
 
-/// Copies `total_bytes` bytes from `node`, unless `abandon_signal` completes first. `read(offset, timeout)`
+/// Copies `total_bytes` bytes from `node`, unless `abandon_signal` completes first. `read_chunk(offset, timeout)`
 /// fetches the next chunk. Returns the number of bytes copied.
-async fn copy<R: Future<Output = Result<Bytes, CallError>>>(
+async fn copy_chunks<R: Future<Output = Result<Bytes, CallError>>>(
     target: &AsyncTarget,
     (node, total_bytes): (NodeId, u64),
     options: &BackupOptions,
     observer: Observer<'_>,
     mut abandon_signal: Pin<&mut impl Future<Output = BackupError>>,
-    read: impl Fn(u64, Duration) -> R,
+    read_chunk: impl Fn(u64, Duration) -> R,
 ) -> Result<u64, BackupError> {
-    let report = |bytes| {
+    let report_progress = |bytes| {
         observer(BackupProgress::Copying {
             node,
             bytes,
@@ -276,7 +276,7 @@ async fn copy<R: Future<Output = Result<Bytes, CallError>>>(
     };
     let started_at = Instant::now();
     let (mut last_progress_at, mut copied_bytes) = (started_at, 0);
-    report(0);
+    report_progress(0);
     while copied_bytes < total_bytes {
         // A chunk may take minutes on a slow link. A lost connection fails the read immediately.
         let time_remaining = options.patience.saturating_sub(last_progress_at.elapsed());
@@ -285,7 +285,7 @@ async fn copy<R: Future<Output = Result<Bytes, CallError>>>(
         let chunk = tokio::select! {
             biased;
             error = &mut abandon_signal => return Err(error),
-            chunk = read(copied_bytes, time_remaining.max(RETRY_DELAY)) => chunk,
+            chunk = read_chunk(copied_bytes, time_remaining.max(RETRY_DELAY)) => chunk,
         };
         match chunk {
             Ok(bytes) if bytes.is_empty() => return Err(BackupError::Nonsense(node)),
@@ -293,7 +293,7 @@ async fn copy<R: Future<Output = Result<Bytes, CallError>>>(
                 copied_bytes += bytes.len() as u64;
                 target.write(bytes).await?;
                 last_progress_at = Instant::now();
-                report(copied_bytes);
+                report_progress(copied_bytes);
             }
             Err(error @ CallError::Denied(_)) => return Err(error.into()),
             Err(error) if last_progress_at.elapsed() >= options.patience => {
@@ -321,20 +321,20 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let target =
             AsyncTarget::create(&directory.path().join("a.backup")).expect("nothing is there");
-        let read = |_, timeout| async move {
+        let read_chunk = |_, timeout| async move {
             let arrival = sleep(Duration::from_secs(120));
             let arrival_result = tokio::time::timeout(timeout, arrival).await;
             arrival_result.map_err(|_| CallError::Timeout)?;
             Ok::<_, CallError>(Bytes::from_static(&[7; 10]))
         };
         let (options, never_cancelled) = (BackupOptions::default(), pin!(std::future::pending()));
-        let copied_bytes = copy(
+        let copied_bytes = copy_chunks(
             &target,
             (NodeId(1), 30),
             &options,
             &|_| {},
             never_cancelled,
-            read,
+            read_chunk,
         )
         .await;
         assert_eq!(copied_bytes.expect("it has made progress all the time"), 30);
@@ -351,7 +351,7 @@ mod tests {
         };
         let disconnected = || Err(CallError::Disconnected(NodeId(2)));
         // The seconds for which it has been stalled, with one check per second.
-        for (status, expected) in [
+        for (status, expected_stall_seconds) in [
             (status(3, 0), None),
             (status(3, 0), Some(0)),
             (disconnected(), Some(1)),
@@ -365,7 +365,7 @@ mod tests {
         ] {
             let stall = health.check(status.clone());
             let stalled_seconds = stall.map(|(_, since)| since.elapsed().as_secs());
-            assert_eq!(stalled_seconds, expected, "{status:?}");
+            assert_eq!(stalled_seconds, expected_stall_seconds, "{status:?}");
             sleep(HEALTH_CHECK_INTERVAL).await;
         }
     }
@@ -394,7 +394,7 @@ mod tests {
         let operator = Client::connect(addresses, &identity, Limits::default(), None).unwrap();
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("a.backup");
-        for (node, expected) in [(None, &[3, 1, 2][..]), (Some(NodeId(2)), &[2])] {
+        for (node, expected_sources) in [(None, &[3, 1, 2][..]), (Some(NodeId(2)), &[2])] {
             let options = BackupOptions {
                 node,
                 ..BackupOptions::default()
@@ -410,7 +410,7 @@ mod tests {
                 .await;
             let is_denied = matches!(result, Err(BackupError::Call(CallError::Denied(_))));
             assert!(is_denied, "{result:?}");
-            assert_eq!(Vec::from_iter(sources.try_iter()), expected);
+            assert_eq!(Vec::from_iter(sources.try_iter()), expected_sources);
             assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
         }
     }

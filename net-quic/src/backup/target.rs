@@ -249,14 +249,14 @@ mod tests {
     fn a_second_backup_into_the_same_file_is_rejected_and_leaves_the_first() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("a.backup");
-        let mut first = Target::create(&file).expect("nothing is there");
-        first.write(b"the first").expect("there is room");
-        let second = Target::create(&file).map(|_| ());
-        let error = second.expect_err("the first is not finished");
+        let mut first_target = Target::create(&file).expect("nothing is there");
+        first_target.write(b"the first").expect("there is room");
+        let second_result = Target::create(&file).map(|_| ());
+        let error = second_result.expect_err("the first is not finished");
         assert!(error.to_string().contains("another backup"), "{error}");
-        let partial_contents = fs::read(&first.temp_path).expect("it is still there");
+        let partial_contents = fs::read(&first_target.temp_path).expect("it is still there");
         assert_eq!(partial_contents, b"the first");
-        drop(first);
+        drop(first_target);
         assert!(Target::create(&file).is_ok(), "the first was given up");
     }
 
@@ -287,20 +287,20 @@ mod tests {
     #[test]
     fn a_symlink_is_preserved_and_the_backup_goes_to_its_target() {
         let directory = tempfile::tempdir().unwrap();
-        let (link, disk) = (
+        let (link, backup_dir) = (
             directory.path().join("latest.backup"),
             directory.path().join("disk"),
         );
-        fs::create_dir(&disk).expect("the test directory is writable");
+        fs::create_dir(&backup_dir).expect("the test directory is writable");
         symlink("disk/latest.backup", &link).expect("nothing is there");
-        let destination = disk.join("latest.backup");
+        let destination = backup_dir.join("latest.backup");
         for old_contents in [None, Some("an older one")] {
             if let Some(old_contents) = old_contents {
                 fs::write(&destination, old_contents).expect("there is room");
             }
             let target = Target::create(&link).expect("a file can be there");
             assert_eq!((&target.file, &target.destination), (&link, &destination));
-            assert_eq!(target.temp_path, disk.join("latest.backup.part"));
+            assert_eq!(target.temp_path, backup_dir.join("latest.backup.part"));
         }
     }
 

@@ -96,8 +96,8 @@ impl Future for PendingResponse<'_> {
     type Output = Result<ClientResponse, CallError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let received = ready!(Pin::new(&mut self.receiver).poll(context));
-        Poll::Ready(received.map_err(|_| CallError::Disconnected(self.connection.node)))
+        let receive_result = ready!(Pin::new(&mut self.receiver).poll(context));
+        Poll::Ready(receive_result.map_err(|_| CallError::Disconnected(self.connection.node)))
     }
 }
 
@@ -272,10 +272,10 @@ impl ClientConnection {
     /// If the request was definitely not sent.
     pub(crate) fn send(
         &self,
-        request: impl FnOnce(u64) -> ClientRequest,
+        build_request: impl FnOnce(u64) -> ClientRequest,
     ) -> Result<PendingResponse<'_>, CallError> {
         self.is_used.store(true, Relaxed);
-        self.send_in_background(request)
+        self.send_in_background(build_request)
     }
 
     /// Like `send`, but does not mark the connection as used.
@@ -284,7 +284,7 @@ impl ClientConnection {
     /// If the request was definitely not sent.
     pub(crate) fn send_in_background(
         &self,
-        request: impl FnOnce(u64) -> ClientRequest,
+        build_request: impl FnOnce(u64) -> ClientRequest,
     ) -> Result<PendingResponse<'_>, CallError> {
         let id = self.next_request_id.fetch_add(1, Relaxed);
         let (sender, receiver) = oneshot::channel();
@@ -312,7 +312,7 @@ impl ClientConnection {
         if calls_in_flight == 1 {
             self.liveness.resume();
         }
-        let request = request(id);
+        let request = build_request(id);
         let max_frame_bytes = self.frame_bytes_max;
         match self.queue.push(max_frame_bytes, |out, splices| {
             request.encode_spliced(out, splices)
@@ -361,12 +361,19 @@ impl ClientConnection {
                             directory.leader(group).record_leader(epoch, leader);
                             continue;
                         }
-                        ClientResponse::Part { id, left, bytes } => {
+                        ClientResponse::Part {
+                            id,
+                            left: remaining_bytes,
+                            bytes,
+                        } => {
                             if !self.is_pending(id) {
                                 assembler.forget(id);
                                 continue;
                             }
-                            match assembler.add(id, left, &bytes).map_err(decode_failure)? {
+                            match assembler
+                                .add(id, remaining_bytes, &bytes)
+                                .map_err(decode_failure)?
+                            {
                                 Some(complete_response) => complete_response,
                                 None => continue,
                             }
@@ -455,18 +462,18 @@ pub(crate) mod tests {
         let node_side_socket = UdpSocket::bind(bind_address).await.unwrap();
         let address = client_side_socket.local_addr().unwrap();
         tokio::spawn(async move {
-            let (mut outbound, mut inbound) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+            let (mut outbound_buffer, mut inbound_buffer) = (vec![0; 1 << 16], vec![0; 1 << 16]);
             let mut client_address = address;
             while node_address_rx.has_changed().is_ok() {
                 let node_address = *node_address_rx.borrow_and_update();
                 tokio::select! {
-                    Ok((length, from)) = client_side_socket.recv_from(&mut outbound) => {
+                    Ok((length, from)) = client_side_socket.recv_from(&mut outbound_buffer) => {
                         client_address = from;
-                        node_side_socket.send_to(&outbound[..length], node_address).await.unwrap();
+                        node_side_socket.send_to(&outbound_buffer[..length], node_address).await.unwrap();
                     }
-                    Ok((length, from)) = node_side_socket.recv_from(&mut inbound) => {
+                    Ok((length, from)) = node_side_socket.recv_from(&mut inbound_buffer) => {
                         if from == node_address {
-                            client_side_socket.send_to(&inbound[..length], client_address).await.unwrap();
+                            client_side_socket.send_to(&inbound_buffer[..length], client_address).await.unwrap();
                         }
                     }
                     _ = node_address_rx.changed() => {}
@@ -487,12 +494,12 @@ pub(crate) mod tests {
         for id in 1..=2 {
             let endpoint = bind(id, ca.issue(Role::Node(NodeId(id))).unwrap());
             let counter = Arc::clone(&query_count);
-            let inspect = move || {
+            let status_fn = move || {
                 counter.fetch_add(1, SeqCst);
                 String::new()
             };
             endpoint.serve_groups(Box::new(String::new));
-            endpoint.serve_group(GROUP, SlowGateway, inspect, leader.watch());
+            endpoint.serve_group(GROUP, SlowGateway, status_fn, leader.watch());
             addresses.insert(NodeId(id), endpoint.local_address().unwrap());
             endpoints.push(endpoint);
         }

@@ -78,9 +78,9 @@ impl Connector {
         link: Option<&LinkControl>,
         directory: Directory,
     ) -> Result<Self, NetError> {
-        let name = identity.name();
+        let certificate_info = identity.name();
         let hello = Hello {
-            cluster: name.cluster,
+            cluster: certificate_info.cluster,
             node: NodeId(0),
             disk: DiskId(0),
             boot: Boot(0),
@@ -90,7 +90,7 @@ impl Connector {
             listed_at: None,
             details: None,
         };
-        let not_after = watch::Sender::new(name.not_after);
+        let not_after = watch::Sender::new(certificate_info.not_after);
         tokio::spawn(expiry::warn_before_expiry(
             not_after.subscribe(),
             "this client",
@@ -141,22 +141,25 @@ impl Connector {
     /// reject. The old identity then stays in use.
     pub(crate) fn reload(&self, identity: &Identity) -> Result<(), NetError> {
         let mut current_identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
-        let (name, role) = (identity.name(), current_identity.name().role);
-        if (name.cluster, name.role) != (self.hello.cluster, role) {
+        let (certificate_info, role) = (identity.name(), current_identity.name().role);
+        if (certificate_info.cluster, certificate_info.role) != (self.hello.cluster, role) {
             return Err(NetError::WrongIdentity {
-                found: format!("{} of cluster {}", name.role, name.cluster),
+                found: format!(
+                    "{} of cluster {}",
+                    certificate_info.role, certificate_info.cluster
+                ),
                 expected: format!("{role} of cluster {}", self.hello.cluster),
             });
         }
         verify::check_replacement(&current_identity, identity)?;
         let client_config = quic::client_config(identity, tls::CLIENT_ALPN, &self.limits)?;
-        let revoked = RevokedCertificates::from_crls(identity.revoked())?;
+        let revoked_certificates = RevokedCertificates::from_crls(identity.revoked())?;
         *self
             .client_config
             .write()
             .unwrap_or_else(PoisonError::into_inner) = client_config;
-        self.not_after.send_replace(name.not_after);
-        *self.revoked.lock().unwrap_or_else(PoisonError::into_inner) = revoked;
+        self.not_after.send_replace(certificate_info.not_after);
+        *self.revoked.lock().unwrap_or_else(PoisonError::into_inner) = revoked_certificates;
         current_identity.clone_from(identity);
         for known_node in self.directory.nodes().values() {
             known_node.reset_connection();
@@ -166,16 +169,19 @@ impl Connector {
 
     /// The CRLs in use.
     pub(crate) fn crls(&self) -> Vec<CertificateRevocationListDer<'static>> {
-        let revoked = self.revoked.lock();
-        revoked.unwrap_or_else(PoisonError::into_inner).1.clone()
+        let revoked_certificates = self.revoked.lock();
+        revoked_certificates
+            .unwrap_or_else(PoisonError::into_inner)
+            .1
+            .clone()
     }
 
     /// Rejects a node whose certificate is on any CRL. TLS itself consults only one CRL per
     /// certificate.
     fn check_revoked(&self, connection: quinn::Connection) -> Result<quinn::Connection, String> {
         let chain = handshake::peer_chain(&connection);
-        let revoked = self.revoked.lock().unwrap_or_else(PoisonError::into_inner);
-        if revoked.contains_any(&chain) {
+        let revoked_certificates = self.revoked.lock().unwrap_or_else(PoisonError::into_inner);
+        if revoked_certificates.contains_any(&chain) {
             connection.close(close::CLOSED, REVOKED_REASON.as_bytes());
             return Err(REVOKED_REASON.into());
         }
@@ -246,9 +252,9 @@ impl Connector {
             .resolve_for_client(&known_node.hosts()?)
             .await?;
         self.update_link_addresses();
-        let name = dns_name(self.hello.cluster, node);
+        let server_name = dns_name(self.hello.cluster, node);
         let first_connection = race::first_success(addresses, async |address| {
-            let connect_result = self.connect_to_address(address, &name).await;
+            let connect_result = self.connect_to_address(address, &server_name).await;
             // Check inside the race: another address may lead to the legitimate node.
             let connect_result =
                 connect_result.and_then(|connection| self.check_revoked(connection));
@@ -279,13 +285,14 @@ impl Connector {
     async fn connect_to_address(
         &self,
         address: SocketAddr,
-        name: &str,
+        server_name: &str,
     ) -> Result<quinn::Connection, String> {
         let deadline = deadline::from_now(self.limits.handshake_deadline);
         let (mut backoff, max_backoff) = self.limits.backoff.clone().into_inner();
         let mut rng = crate::random::generator();
         loop {
-            let connect_result = timeout_at(deadline, self.quic_handshake(address, name)).await;
+            let connect_result =
+                timeout_at(deadline, self.quic_handshake(address, server_name)).await;
             match connect_result.map_err(|_| "no connection in time")?? {
                 Err(error)
                     if is_connection_refused(&error) && Instant::now() + backoff < deadline =>
@@ -304,13 +311,13 @@ impl Connector {
     async fn quic_handshake(
         &self,
         address: SocketAddr,
-        name: &str,
+        server_name: &str,
     ) -> Result<Result<quinn::Connection, ConnectionError>, String> {
         let start_handshake = || {
             let socket = self.socket(address.is_ipv6());
             let socket = socket.map_err(|error| error.to_string())?;
             let socket = socket.ok_or("the client is closed")?;
-            let connecting = socket.connect_with(self.client_config(), address, name);
+            let connecting = socket.connect_with(self.client_config(), address, server_name);
             connecting.map_err(|error| error.to_string())
         };
         let mut first_handshake = start_handshake()?;
@@ -369,14 +376,17 @@ mod tests {
         let client = Client::connect(addresses.into(), &client_identity, limits, None).unwrap();
         let relay_then_fail = async {
             let mut packet = vec![0; 1 << 16];
-            let (length, from) = relay.recv_from(&mut packet).await.unwrap();
+            let (length, client_address) = relay.recv_from(&mut packet).await.unwrap();
             let killed_address = killed_node.local_address().unwrap();
             relay
                 .send_to(&packet[..length], killed_address)
                 .await
                 .unwrap();
             let length = relay.recv(&mut packet).await.unwrap();
-            relay.send_to(&packet[..length], from).await.unwrap();
+            relay
+                .send_to(&packet[..length], client_address)
+                .await
+                .unwrap();
             restarted_node.serve_groups(Box::new(String::new));
             address_tx.send_replace(restarted_node.local_address().unwrap());
         };

@@ -64,20 +64,20 @@ impl LeaderTracker {
         *lock(&self.preferred) = Some(node);
     }
 
-    /// Prefers `next` instead of `node`, unless a third node has become preferred.
-    pub(crate) fn switch_preferred(&self, node: NodeId, next: NodeId) {
-        let mut preferred = lock(&self.preferred);
-        if preferred.is_none_or(|preferred| preferred == node) {
-            *preferred = Some(next);
+    /// Prefers `next_node` instead of `node`, unless a third node has become preferred.
+    pub(crate) fn switch_preferred(&self, node: NodeId, next_node: NodeId) {
+        let mut preferred_node = lock(&self.preferred);
+        if preferred_node.is_none_or(|preferred_node| preferred_node == node) {
+            *preferred_node = Some(next_node);
         }
     }
 
-    /// Forgets `node` as leader after it redirected a call to `next`. `known_epoch` is the epoch known
+    /// Forgets `node` as leader after it redirected a call to `next_node`. `known_epoch` is the epoch known
     /// when the call was sent, so a stale redirect has no effect. Without this, callers would be
     /// sent back to `node` forever in clusters of earlier releases, which do not report leaders.
-    pub(crate) fn on_redirect(&self, node: NodeId, next: NodeId, known_epoch: Epoch) {
+    pub(crate) fn on_redirect(&self, node: NodeId, next_node: NodeId, known_epoch: Epoch) {
         self.leadership.send_if_modified(|leadership| {
-            let is_deposed = *leadership == (known_epoch, Some(node)) && next != node;
+            let is_deposed = *leadership == (known_epoch, Some(node)) && next_node != node;
             if is_deposed {
                 leadership.1 = None;
             }
@@ -103,11 +103,11 @@ impl LeaderTracker {
     /// Waits until a node other than `node` leads in an epoch after `known_epoch`.
     pub(crate) async fn wait_for_other_leader(&self, node: NodeId, known_epoch: Epoch) -> NodeId {
         let mut leadership = self.leadership.subscribe();
-        let is_other = |(epoch, leader): &(Epoch, Option<NodeId>)| {
+        let has_other_leader = |(epoch, leader): &(Epoch, Option<NodeId>)| {
             *epoch > known_epoch && leader.is_some_and(|leader| leader != node)
         };
         match leadership
-            .wait_for(is_other)
+            .wait_for(has_other_leader)
             .await
             .map(|leadership| leadership.1)
         {
@@ -169,25 +169,25 @@ impl KnownNode {
     /// A message, if there is no address.
     pub(crate) fn hosts(&self) -> Result<Vec<HostAddress>, String> {
         let addresses = lock(&self.addresses);
-        let configured = addresses.configured.as_ref();
-        let hosts = configured
-            .and_then(|configured| configured.as_ref().ok())
+        let configured_address = addresses.configured.as_ref();
+        let hosts = configured_address
+            .and_then(|configured_address| configured_address.as_ref().ok())
             .into_iter();
         let hosts = hosts.chain(&addresses.added).chain(&addresses.learned);
         let hosts: Vec<_> = hosts.cloned().collect();
         if !hosts.is_empty() {
             return Ok(hosts);
         }
-        Err(match configured {
+        Err(match configured_address {
             Some(Err(error)) => error.to_string(),
             _ => "no address is known for it".into(),
         })
     }
 
-    /// Joins the connection attempt in flight, or starts a new one with `begin`.
+    /// Joins the connection attempt in flight, or starts a new one with `start_attempt`.
     pub(crate) fn join_or_start_attempt(
         &self,
-        begin: impl FnOnce(watch::Sender<ConnectResult>),
+        start_attempt: impl FnOnce(watch::Sender<ConnectResult>),
     ) -> watch::Receiver<ConnectResult> {
         let mut attempt = lock(&self.attempt);
         // An attempt may have succeeded since the caller checked.
@@ -204,7 +204,7 @@ impl KnownNode {
         let (result_tx, result_rx) = watch::channel(None);
         *attempt = Some(result_rx.clone());
         drop(attempt);
-        begin(result_tx);
+        start_attempt(result_tx);
         result_rx
     }
 
@@ -368,18 +368,18 @@ impl Directory {
 
     /// Moves on from `node`, which is not the leader or is unreachable, to the next node, unless a
     /// third node has become preferred. Returns the node to try next.
-    pub(crate) fn skip_node(&self, leader: &LeaderTracker, node: NodeId) -> NodeId {
+    pub(crate) fn skip_node(&self, leader_tracker: &LeaderTracker, node: NodeId) -> NodeId {
         let next_node = self.next_node(node);
-        let mut preferred = lock(&leader.preferred);
-        let other_preferred = preferred.filter(|other_preferred| *other_preferred != node);
-        *preferred.insert(other_preferred.unwrap_or(next_node))
+        let mut preferred_node = lock(&leader_tracker.preferred);
+        let other_preferred = preferred_node.filter(|other_preferred| *other_preferred != node);
+        *preferred_node.insert(other_preferred.unwrap_or(next_node))
     }
 
     /// The node to try first.
-    pub(crate) fn preferred(&self, leader: &LeaderTracker) -> Option<NodeId> {
+    pub(crate) fn preferred(&self, leader_tracker: &LeaderTracker) -> Option<NodeId> {
         let nodes = self.nodes();
-        let preferred = *lock(&leader.preferred);
-        preferred
+        let preferred_node = *lock(&leader_tracker.preferred);
+        preferred_node
             .filter(|node| nodes.contains_key(node))
             .or_else(|| nodes.keys().next().copied())
     }
@@ -387,8 +387,9 @@ impl Directory {
     /// The node after `node` in ID order, wrapping around.
     pub(crate) fn next_node(&self, node: NodeId) -> NodeId {
         let nodes = self.nodes();
-        let next = nodes.keys().copied().find(|other| *other > node);
-        next.or_else(|| nodes.keys().copied().next())
+        let higher_node = nodes.keys().copied().find(|other| *other > node);
+        higher_node
+            .or_else(|| nodes.keys().copied().next())
             .unwrap_or(node)
     }
 }
@@ -402,29 +403,32 @@ mod tests {
     /// Accepting such a report would hide the real leader for its whole epoch.
     #[test]
     fn a_leader_that_does_not_own_the_ballot_is_ignored() {
-        let leader = LeaderTracker::default();
+        let tracker = LeaderTracker::default();
         let epoch = Epoch::from(Ballot {
             round: 4,
             node: NodeId(2),
             boot: Boot(1),
         });
-        leader.record_leader(epoch, NodeId(1));
-        assert_eq!(*leader.leadership.borrow(), (Epoch::ZERO, None));
-        leader.record_leader(epoch, NodeId(2));
-        assert_eq!(*leader.leadership.borrow(), (epoch, Some(NodeId(2))));
+        tracker.record_leader(epoch, NodeId(1));
+        assert_eq!(*tracker.leadership.borrow(), (Epoch::ZERO, None));
+        tracker.record_leader(epoch, NodeId(2));
+        assert_eq!(*tracker.leadership.borrow(), (epoch, Some(NodeId(2))));
     }
 
     /// The redirect may have been in flight while the node was elected, and no node reports the
     /// same leader twice.
     #[test]
     fn stale_rejection_does_not_depose_a_new_leader() {
-        let (leader, node) = (LeaderTracker::default(), NodeId(2));
-        leader.record_leader(Epoch::of_term(4), node);
-        leader.on_redirect(node, NodeId(1), Epoch::of_term(3));
-        leader.on_redirect(node, node, Epoch::of_term(4));
-        assert_eq!(*leader.leadership.borrow(), (Epoch::of_term(4), Some(node)));
-        leader.on_redirect(node, NodeId(1), Epoch::of_term(4));
-        assert_eq!(*leader.leadership.borrow(), (Epoch::of_term(4), None));
+        let (tracker, node) = (LeaderTracker::default(), NodeId(2));
+        tracker.record_leader(Epoch::of_term(4), node);
+        tracker.on_redirect(node, NodeId(1), Epoch::of_term(3));
+        tracker.on_redirect(node, node, Epoch::of_term(4));
+        assert_eq!(
+            *tracker.leadership.borrow(),
+            (Epoch::of_term(4), Some(node))
+        );
+        tracker.on_redirect(node, NodeId(1), Epoch::of_term(4));
+        assert_eq!(*tracker.leadership.borrow(), (Epoch::of_term(4), None));
     }
 
     /// Otherwise clients would wait up to a second for a restarted leader.
@@ -458,7 +462,7 @@ mod tests {
         }
     }
 
-    fn with_initial_members() -> Directory {
+    fn directory_with_initial_members() -> Directory {
         let directory = Directory::default();
         for node in 1..=3 {
             directory.set_configured_address(NodeId(node), Ok(host(node)));
@@ -472,7 +476,7 @@ mod tests {
 
     #[test]
     fn new_member_is_learned_and_configured_addresses_take_precedence() {
-        let directory = with_initial_members();
+        let directory = directory_with_initial_members();
         directory.apply_view(view(1, Some(4), 9, &[2, 4]));
         assert_eq!(preferred(&directory), Some(NodeId(4)));
         assert_eq!(
@@ -490,7 +494,7 @@ mod tests {
     /// Nodes 2 and 4 share group 7, and no node has group 0.
     #[test]
     fn a_node_of_another_group_is_kept_when_one_without_that_group_reports() {
-        let directory = with_initial_members();
+        let directory = directory_with_initial_members();
         let _group_7 = directory.leader(GroupId(7));
         directory.apply_view(view(0, None, 0, &[2, 4]));
         directory.apply_view(view(0, None, 0, &[1, 2, 3]));
@@ -499,7 +503,7 @@ mod tests {
 
     #[test]
     fn a_node_may_have_several_addresses_from_the_program() {
-        let directory = with_initial_members();
+        let directory = directory_with_initial_members();
         directory.add_address(NodeId(2), host(22));
         directory.add_address(NodeId(5), host(5));
         directory.apply_view(view(1, None, 9, &[2]));
@@ -510,7 +514,7 @@ mod tests {
 
     #[test]
     fn stale_view_changes_nothing() {
-        let directory = with_initial_members();
+        let directory = directory_with_initial_members();
         directory.apply_view(view(7, Some(4), 9, &[2, 4]));
         directory.apply_view(view(3, Some(2), 0, &[1, 2, 3]));
         assert_eq!(preferred(&directory), Some(NodeId(4)));

@@ -94,25 +94,25 @@ impl Monitor {
         let is_watched = || self.state.receiver_count() > 0;
         let mut packet_count = received_packets();
         // Count checks instead of time, so that a stall of this process is not blamed on the node.
-        let mut quiet_checks = 0;
+        let mut quiet_check_count = 0;
         loop {
             sleep(CHECK_INTERVAL).await;
             let previous_packet_count = std::mem::replace(&mut packet_count, received_packets());
             if packet_count != previous_packet_count {
-                quiet_checks = 0;
+                quiet_check_count = 0;
                 self.set(Liveness::Responsive);
-            } else if quiet_checks > 0 || has_calls() || is_watched() {
+            } else if quiet_check_count > 0 || has_calls() || is_watched() {
                 // Once begun, the count outlasts its calls: their timeouts may be too short for it.
-                quiet_checks += 1;
+                quiet_check_count += 1;
                 let period_nanos = silence_period(connection.rtt()).as_nanos();
                 let checks_per_period = period_nanos.div_ceil(CHECK_INTERVAL.as_nanos());
-                if quiet_checks >= 2 * checks_per_period {
+                if quiet_check_count >= 2 * checks_per_period {
                     self.set(Liveness::Silent);
-                } else if quiet_checks >= checks_per_period {
+                } else if quiet_check_count >= checks_per_period {
                     self.set(Liveness::Suspect);
                 }
                 // QUIC retransmits a lost probe, but with a growing delay.
-                if quiet_checks % (checks_per_period / 2) == 0 {
+                if quiet_check_count % (checks_per_period / 2) == 0 {
                     probe(connection, receive_window);
                 }
             } else {

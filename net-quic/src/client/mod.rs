@@ -146,7 +146,7 @@ impl Client {
         &self,
         connection: &ClientConnection,
         node: NodeId,
-        request: impl FnOnce(u64) -> ClientRequest,
+        build_request: impl FnOnce(u64) -> ClientRequest,
     ) -> Result<impl FnOnce(u64) -> ClientRequest, CallError> {
         let group = self.group;
         let is_default_group = group == GroupId::default();
@@ -154,7 +154,7 @@ impl Client {
             let reason = format!("node {node} runs a release that supports only one group");
             return Err(CallError::Denied(reason));
         }
-        Ok(move |id| match request(id) {
+        Ok(move |id| match build_request(id) {
             request if is_default_group => request,
             request => ClientRequest::Of {
                 group,
@@ -329,7 +329,7 @@ impl Client {
         &self,
         node: NodeId,
         timeout: Duration,
-        request: impl FnOnce(u64) -> ClientRequest,
+        build_request: impl FnOnce(u64) -> ClientRequest,
     ) -> Result<Bytes, CallError> {
         let deadline = deadline::from_now(timeout);
         let connection = self.inner.connector.connect(node, deadline).await?;
@@ -339,7 +339,8 @@ impl Client {
             );
             return Err(CallError::Denied(reason));
         }
-        let response = connection.send(self.address_to_group(&connection, node, request)?)?;
+        let response =
+            connection.send(self.address_to_group(&connection, node, build_request)?)?;
         let response = timeout_at(deadline, response).await;
         match into_answer(response.unwrap_or(Err(CallError::Timeout))?)? {
             Answer::Done(result) => Ok(result),
@@ -352,11 +353,12 @@ impl Client {
         &self,
         node: NodeId,
         timeout: Duration,
-        request: impl FnOnce(u64) -> ClientRequest,
+        build_request: impl FnOnce(u64) -> ClientRequest,
     ) -> Result<ClientResponse, CallError> {
         let deadline = deadline::from_now(timeout);
         let connection = self.inner.connector.connect(node, deadline).await?;
-        let response = connection.send(self.address_to_group(&connection, node, request)?)?;
+        let response =
+            connection.send(self.address_to_group(&connection, node, build_request)?)?;
         timeout_at(deadline, response)
             .await
             .unwrap_or(Err(CallError::Timeout))

@@ -4,7 +4,7 @@
 //! Rarely taken paths are boxed futures. An `async fn` would enlarge every call's future, and be
 //! compiled again in every crate that makes a call.
 
-use super::liveness::{self, Liveness, SILENCE_PERIOD_MIN as SILENCE};
+use super::liveness::{self, Liveness, SILENCE_PERIOD_MIN};
 use super::nearest::Preference;
 use super::{Client, into_answer};
 use crate::client::connection::{ClientConnection, PendingResponse};
@@ -82,22 +82,22 @@ pub(super) enum ResendPolicy {
 #[derive(Default)]
 struct RedirectHistory {
     /// The `(from, to)` redirects since the last detour.
-    followed: Vec<(NodeId, NodeId)>,
-    detour: Option<NodeId>,
+    followed_redirects: Vec<(NodeId, NodeId)>,
+    last_detour: Option<NodeId>,
 }
 
 impl RedirectHistory {
     /// Returns the node to try after `target` redirected to `hint`. Each time the redirects form a
     /// cycle, takes a detour to a different node.
     fn next_target(&mut self, target: NodeId, hint: NodeId, directory: &Directory) -> NodeId {
-        if !self.followed.contains(&(target, hint)) {
-            self.followed.push((target, hint));
+        if !self.followed_redirects.contains(&(target, hint)) {
+            self.followed_redirects.push((target, hint));
             return hint;
         }
-        self.followed.clear();
+        self.followed_redirects.clear();
         *self
-            .detour
-            .insert(directory.next_node(self.detour.unwrap_or(target)))
+            .last_detour
+            .insert(directory.next_node(self.last_detour.unwrap_or(target)))
     }
 }
 
@@ -117,8 +117,8 @@ impl Drop for PendingCall<'_> {
     /// on to another node. Otherwise later callers would wait for the same node.
     fn drop(&mut self) {
         let is_silent = || !self.connection.has_responded_recently(self.sent_at);
-        let period = || liveness::silence_period(self.connection.round_trip());
-        if !self.has_ended && self.sent_at.elapsed() >= period() && is_silent() {
+        let silence_period = || liveness::silence_period(self.connection.round_trip());
+        if !self.has_ended && self.sent_at.elapsed() >= silence_period() && is_silent() {
             self.client.skip_node(self.node);
         }
     }
@@ -141,10 +141,10 @@ impl Client {
         // The last target that was unreachable, so that another node was tried instead.
         let mut bypassed_node = None;
         let mut redirects = RedirectHistory::default();
-        let leader = &*self.leader;
+        let leader_tracker = &*self.leader;
         let mut node = self.first_target(resend_policy);
         while let Some(preferred_node) = node.filter(|_| now < deadline) {
-            let mut known_epoch = leader.epoch();
+            let mut known_epoch = leader_tracker.epoch();
             let connect_result = match self.usable_connection(preferred_node, resend_policy) {
                 Some(connection) => Ok((preferred_node, connection)),
                 None => {
@@ -152,13 +152,13 @@ impl Client {
                         biased;
                         result = self.connect_with_fallback(preferred_node, deadline, resend_policy) => result,
                         // Nothing has been sent yet, so the new leader can be tried immediately.
-                        next_node = leader.wait_for_other_leader(preferred_node, known_epoch).boxed() => {
+                        next_node = leader_tracker.wait_for_other_leader(preferred_node, known_epoch).boxed() => {
                             self.suspend_nearest(preferred_node);
                             (node, unreachable_target, now) = (Some(next_node), None, Instant::now());
                             continue;
                         }
                     };
-                    (now, known_epoch) = (Instant::now(), leader.epoch());
+                    (now, known_epoch) = (Instant::now(), leader_tracker.epoch());
                     connect_result
                 }
             };
@@ -167,14 +167,14 @@ impl Client {
                 Err(error) => {
                     last_error = error;
                     sleep_until(deadline.min(Instant::now() + RETRY_DELAY)).await;
-                    (node, now) = (directory.preferred(leader), Instant::now());
+                    (node, now) = (directory.preferred(leader_tracker), Instant::now());
                     continue;
                 }
             };
             if target != preferred_node {
                 // Otherwise the unresponsive node would be tried first whenever its substitute is
                 // not the leader.
-                leader.switch_preferred(preferred_node, target);
+                leader_tracker.switch_preferred(preferred_node, target);
                 self.suspend_nearest(preferred_node);
                 bypassed_node = Some(preferred_node);
             } else if bypassed_node == Some(target) {
@@ -189,7 +189,7 @@ impl Client {
                 }
                 break;
             }
-            let request = |id| operation.clone().into_request(id);
+            let build_request = |id| operation.clone().into_request(id);
             let sent_at = now;
             let mut pending_call = PendingCall {
                 client: self,
@@ -200,15 +200,15 @@ impl Client {
                 has_ended: false,
             };
             let result = self
-                .call_presumed_leader(&pending_call, request, deadline, resend_policy)
+                .call_presumed_leader(&pending_call, build_request, deadline, resend_policy)
                 .await;
             pending_call.has_ended = true;
             unreachable_target = None;
             let next_node = match result {
                 Ok(Answer::Refused(refusal)) => match refusal {
                     Refusal::NotLeader(Some(hint)) if directory.node(hint).is_some() => {
-                        leader.on_redirect(target, hint, known_epoch);
-                        leader.prefer(hint);
+                        leader_tracker.on_redirect(target, hint, known_epoch);
+                        leader_tracker.prefer(hint);
                         if let Some(preference) = self.preference(target, resend_policy) {
                             preference.on_redirect();
                         }
@@ -230,7 +230,7 @@ impl Client {
                                 .usable_connection(preferred_node, resend_policy)
                                 .is_some() =>
                     {
-                        leader.prefer(preferred_node);
+                        leader_tracker.prefer(preferred_node);
                         preferred_node
                     }
                     Refusal::NotLeader(_) | Refusal::ShuttingDown => self.skip_node(target),
@@ -259,7 +259,7 @@ impl Client {
                         (Some(_), LeaderRequest::Call(_, Sequence(0), _)) => {}
                         // The nearest node need not be the leader, which other callers look for.
                         (Some(preference), _) => preference.on_response(),
-                        (None, _) => leader.prefer(target),
+                        (None, _) => leader_tracker.prefer(target),
                     }
                     return Ok(response);
                 }
@@ -301,8 +301,8 @@ impl Client {
 
     /// The nearest node if it serves such requests or is due for a trial, else the preferred node.
     fn first_target(&self, policy: ResendPolicy) -> Option<NodeId> {
-        let nearest = self.nearest.as_ref().map(|nearest| nearest.node);
-        let nearest = nearest.filter(|node| {
+        let nearest_node = self.nearest.as_ref().map(|nearest| nearest.node);
+        let nearest_node = nearest_node.filter(|node| {
             let is_connected = || {
                 // A connection attempt continues in the background, and delays no call.
                 let attempt = self.inner.connector.connect(*node, Instant::now());
@@ -310,7 +310,7 @@ impl Client {
             };
             self.preference(*node, policy).is_some_and(|preference| preference.admit_request(is_connected))
         });
-        nearest.or_else(|| self.preferred_node())
+        nearest_node.or_else(|| self.preferred_node())
     }
 
     /// The preference for `node`, if it is the nearest.
@@ -350,11 +350,11 @@ impl Client {
             .filter(|connection| !self.should_avoid(node, connection, policy))
     }
 
-    /// Returns a connection to `preferred`, or to a later node if `preferred` is unresponsive. Any node
+    /// Returns a connection to `preferred_node`, or to a later node if `preferred_node` is unresponsive. Any node
     /// can redirect to the leader.
     fn connect_with_fallback(
         &self,
-        preferred: NodeId,
+        preferred_node: NodeId,
         deadline: Instant,
         policy: ResendPolicy,
     ) -> BoxFuture<'_, Result<(NodeId, Arc<ClientConnection>), CallError>> {
@@ -365,7 +365,7 @@ impl Client {
                 let connection = self.connection(*node);
                 let is_avoided = connection
                     .is_some_and(|connection| self.should_avoid(*node, &connection, policy));
-                (is_avoided, *node < preferred, *node)
+                (is_avoided, *node < preferred_node, *node)
             });
             let first_connection = race::first_success(nodes, async |node| {
                 let connection = connector.connect(node, deadline).await?;
@@ -374,7 +374,7 @@ impl Client {
             first_connection
                 .await
                 .map_err(|mut failures| match failures.len() {
-                    0 => CallError::UnknownNode(preferred),
+                    0 => CallError::UnknownNode(preferred_node),
                     _ => failures.swap_remove(0),
                 })
         })
@@ -384,17 +384,19 @@ impl Client {
     async fn call_presumed_leader(
         &self,
         call: &PendingCall<'_>,
-        request: impl FnOnce(u64) -> ClientRequest,
+        build_request: impl FnOnce(u64) -> ClientRequest,
         deadline: Instant,
         resend_policy: ResendPolicy,
     ) -> Result<Answer, CallError> {
         let (node, connection, sent_at) = (call.node, call.connection, call.sent_at);
-        let request = self.address_to_group(connection, node, request)?;
+        let request = self.address_to_group(connection, node, build_request)?;
         let mut response = connection.send(request)?;
         let mut search_start = sent_at;
         // If earlier calls have found the node unresponsive, the next leader may be reported at any moment.
         if !connection.liveness.is_suspect() {
-            if let Ok(response) = timeout_at(deadline.min(sent_at + SILENCE), &mut response).await {
+            if let Ok(response) =
+                timeout_at(deadline.min(sent_at + SILENCE_PERIOD_MIN), &mut response).await
+            {
                 return into_answer(response?);
             }
             search_start += liveness::silence_period(connection.round_trip());
@@ -414,7 +416,7 @@ impl Client {
     ) -> Result<Answer, CallError> {
         let (node, connection, sent_at) = (call.node, call.connection, call.sent_at);
         let (search_start, deadline) = (search_window.start, search_window.end);
-        let witnesses = async {
+        let watch_witnesses = async {
             sleep_until(search_start).await;
             // If the node has restarted, this packet makes the new process reset the connection.
             // Nothing else would be sent for a while.
@@ -422,21 +424,21 @@ impl Client {
             self.watch_other_nodes(node, connection, deadline).await
         };
         let leader_change = async {
-            let misrouted = async {
+            let known_leader_elsewhere = async {
                 if self.preference(node, resend_policy).is_some() {
                     // The nearest node is called on purpose, even if it does not lead.
                     std::future::pending::<()>().await;
                 }
                 sleep_until(search_start).await;
                 while connection.has_responded_recently(sent_at) {
-                    sleep(SILENCE).await;
+                    sleep(SILENCE_PERIOD_MIN).await;
                 }
                 self.other_known_leader(node, deadline).await
             };
             let next_leader = tokio::select! {
                 biased;
                 next_leader = self.leader.wait_for_other_leader(node, call.known_epoch) => next_leader,
-                next_leader = misrouted => next_leader,
+                next_leader = known_leader_elsewhere => next_leader,
             };
             self.leader.switch_preferred(node, next_leader);
             self.suspend_nearest(node);
@@ -456,7 +458,7 @@ impl Client {
                 self.leader.switch_preferred(node, substitute);
                 Err(CallError::Disconnected(node))
             }
-            never = witnesses => match never {},
+            never = watch_witnesses => match never {},
         }
     }
 
@@ -469,7 +471,7 @@ impl Client {
                 match self.inner.connector.connect(leader, deadline).await {
                     Ok(_) => return leader,
                     // The leader may still be starting.
-                    Err(_) => sleep(SILENCE).await,
+                    Err(_) => sleep(SILENCE_PERIOD_MIN).await,
                 }
             }
         })
@@ -480,11 +482,11 @@ impl Client {
     /// resets connections that it does not know.
     fn query_leader(&self, connection: &ClientConnection, node: NodeId) {
         if connection.may_query_leader(self.group)
-            && let Ok(inspect) =
+            && let Ok(build_inspect_request) =
                 self.address_to_group(connection, node, |id| ClientRequest::Inspect { id })
         {
             // The response is not needed: the node pushes the leader report separately.
-            let _ = connection.send_in_background(inspect);
+            let _ = connection.send_in_background(build_inspect_request);
         }
     }
 
@@ -505,18 +507,21 @@ impl Client {
         call_connection: &ClientConnection,
         deadline: Instant,
     ) -> Infallible {
-        let mut other_nodes: Vec<_> = self.nodes().filter(|other| *other != node).collect();
-        other_nodes.sort_by_key(|other| (*other < node, *other));
+        let mut other_nodes: Vec<_> = self
+            .nodes()
+            .filter(|other_node| *other_node != node)
+            .collect();
+        other_nodes.sort_by_key(|other_node| (*other_node < node, *other_node));
         let has_stable_witness = AtomicBool::new(false);
-        let maintain_witness = async |other| {
+        let maintain_witness = async |other_node| {
             let mut backoff = RETRY_DELAY;
             loop {
-                let connect_result = self.inner.connector.connect(other, deadline).await;
+                let connect_result = self.inner.connector.connect(other_node, deadline).await;
                 let Ok(connection) = connect_result else {
-                    sleep(SILENCE).await;
+                    sleep(SILENCE_PERIOD_MIN).await;
                     continue;
                 };
-                self.query_leader(&connection, other);
+                self.query_leader(&connection, other_node);
                 // Hold the connection until it is lost: a replaced connection closes when no call
                 // holds it.
                 if timeout(STABLE_CONNECTION_AGE, connection.wait_closed())
@@ -537,7 +542,8 @@ impl Client {
         for batch in other_nodes.chunks(WITNESS_BATCH_SIZE) {
             witnesses.extend(batch.iter().copied().map(&maintain_witness));
             let batch_started_at = Instant::now();
-            if let Ok(Some(never)) = timeout_at(batch_started_at + SILENCE, witnesses.next()).await
+            if let Ok(Some(never)) =
+                timeout_at(batch_started_at + SILENCE_PERIOD_MIN, witnesses.next()).await
             {
                 return never;
             }

@@ -69,6 +69,7 @@ pub struct SessionOptions {
     /// How long to wait for one node before retrying elsewhere; at least eight round trips. `None`,
     /// the default, means 5 s, because nodes report a new leader immediately, or 700 ms with older
     /// nodes that do not.
+    #[doc(alias = "attempt_timeout")]
     pub attempt: Option<Duration>,
 }
 
@@ -84,8 +85,9 @@ impl SessionOptions {
 
     /// Sets the timeout of one attempt.
     #[must_use]
-    pub const fn with_attempt(mut self, attempt: Duration) -> Self {
-        self.attempt = Some(attempt);
+    #[doc(alias = "with_attempt_timeout")]
+    pub const fn with_attempt(mut self, attempt_timeout: Duration) -> Self {
+        self.attempt = Some(attempt_timeout);
         self
     }
 }
@@ -108,6 +110,7 @@ pub enum SessionError {
          `Session::repeat` if the service deduplicates calls, and otherwise check for its effects \
          first"
     )]
+    #[doc(alias = "OutcomeUnknown")]
     Unknown,
     /// The call was executed, but its result exceeds the response size limit. It is not retried,
     /// because the result would be just as large. Request less data per call.
@@ -144,6 +147,7 @@ impl SessionError {
     /// assert!(SessionError::Refused(Refusal::SessionExpired).is_unknown());
     /// ```
     #[must_use]
+    #[doc(alias = "may_have_executed")]
     pub const fn is_unknown(&self) -> bool {
         matches!(
             self,
@@ -205,8 +209,9 @@ impl Client {
         let deadline = deadline::from_now(options.timeout);
         let mut outcome_unknown = false;
         // Any sequence number except 0, which opens a session.
-        let read = session.send_with_retries(Sequence(1), query, deadline, &mut outcome_unknown);
-        read.await
+        let read_future =
+            session.send_with_retries(Sequence(1), query, deadline, &mut outcome_unknown);
+        read_future.await
     }
 }
 

@@ -76,7 +76,7 @@ impl SessionPool {
         timeout: Duration,
     ) -> Result<Bytes, SessionError> {
         let deadline = deadline::from_now(timeout);
-        let mut session = self.session_until(deadline).await?;
+        let mut session = self.borrow_session_before(deadline).await?;
         session.session_mut().allocate_sequence();
         session.execute(body.into(), deadline).await
     }
@@ -100,7 +100,7 @@ impl SessionPool {
     /// [`SessionError`], if no session is idle and a new one cannot be opened.
     pub async fn session(&self) -> Result<PooledSession, SessionError> {
         let deadline = deadline::from_now(self.options.timeout);
-        self.session_until(deadline).await
+        self.borrow_session_before(deadline).await
     }
 
     /// Sends a query with the pool's options. A query needs no session.
@@ -109,7 +109,10 @@ impl SessionPool {
         self.client.read_with(query, self.options).await
     }
 
-    async fn session_until(&self, deadline: Instant) -> Result<PooledSession, SessionError> {
+    async fn borrow_session_before(
+        &self,
+        deadline: Instant,
+    ) -> Result<PooledSession, SessionError> {
         let idle_session = self.idle_sessions().pop();
         let session = match idle_session {
             Some(session) => session,
@@ -176,9 +179,9 @@ impl PooledSession {
         if !has_expired || session.outcome_unknown {
             return result;
         }
-        let replacement = self.pool.open(deadline).await?;
+        let new_session = self.pool.open(deadline).await?;
         let session = self.session_mut();
-        *session = replacement;
+        *session = new_session;
         session.allocate_sequence();
         session.execute(body, deadline).await
     }

@@ -61,8 +61,8 @@ impl Client {
         limits: Limits,
         link: Option<&LinkControl>,
     ) -> Result<Self, NetError> {
-        let mut sockets = hosts.values().filter_map(HostAddress::socket);
-        let is_v6 = sockets.any(|address| address.is_ipv6());
+        let mut socket_addresses = hosts.values().filter_map(HostAddress::socket);
+        let is_v6 = socket_addresses.any(|address| address.is_ipv6());
         let directory = Directory::default();
         for (node, host) in hosts {
             directory.set_configured_address(node, Ok(host));

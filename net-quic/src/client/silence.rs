@@ -55,7 +55,9 @@ impl Client {
                 }
                 // Probe the others during the second period, so that the result is ready at its end.
                 match timeout(RECHECK_INTERVAL, self.wait_for_responsive_node(node)).await {
-                    Ok(other) if self.should_avoid(node, connection, policy) => return other,
+                    Ok(other_node) if self.should_avoid(node, connection, policy) => {
+                        return other_node;
+                    }
                     Ok(_) => sleep(RECHECK_INTERVAL).await,
                     Err(_) => {}
                 }
@@ -66,22 +68,25 @@ impl Client {
     /// Waits until one of the connected nodes other than `node` is responsive.
     async fn wait_for_responsive_node(&self, node: NodeId) -> NodeId {
         let mut other_connections = Vec::new();
-        for other in self.nodes().filter(|other| *other != node) {
-            other_connections.extend(self.connection(other).map(|connection| (other, connection)));
+        for other_node in self.nodes().filter(|other_node| *other_node != node) {
+            other_connections.extend(
+                self.connection(other_node)
+                    .map(|connection| (other_node, connection)),
+            );
         }
         other_connections.sort_by_cached_key(|(_, connection)| connection.round_trip());
         let mut responses = FuturesUnordered::new();
-        for (other, connection) in other_connections {
+        for (other_node, connection) in other_connections {
             responses.push(async move {
                 connection
                     .liveness
                     .wait_for(|state| state == Liveness::Responsive)
                     .await;
-                other
+                other_node
             });
         }
         match responses.next().await {
-            Some(other) => other,
+            Some(other_node) => other_node,
             None => std::future::pending().await,
         }
     }

@@ -68,6 +68,7 @@ pub enum TransactionError {
     #[error(
         "the transaction was not started: its participants must be distinct nodes of this cluster"
     )]
+    #[doc(alias = "InvalidParticipants")]
     Participants,
     /// The transaction was not started. After [`Refusal::Busy`], retry later;
     /// [`Refusal::NotLeader`] names the coordinator.
@@ -79,6 +80,7 @@ pub enum TransactionError {
     /// The transaction may be committed, aborted or still running. Submit the same work again with
     /// the same idempotency key.
     #[error("{0}: submit the same work again, with the same idempotency key")]
+    #[doc(alias = "OutcomeUnknown")]
     Unknown(CallError),
 }
 
@@ -86,6 +88,7 @@ impl TransactionError {
     /// Whether the work may have been committed, or may still be. If false, this attempt definitely
     /// has no effect.
     #[must_use]
+    #[doc(alias = "may_have_committed")]
     pub const fn is_unknown(&self) -> bool {
         matches!(self, Self::Unknown(_))
     }
@@ -158,7 +161,7 @@ impl Transactions {
             work: work.collect(),
         };
         match self.send(self.coordinator, &request).await? {
-            Answer::Done(encoded) => match Told::decode(encoded) {
+            Answer::Done(encoded_response) => match Told::decode(encoded_response) {
                 Ok(Told::Committed { transaction }) => Ok(transaction),
                 Ok(Told::Aborted {
                     transaction,
@@ -261,7 +264,9 @@ impl Transactions {
     /// Sends a query or an idempotent request to `node`, or to the leader if `node` is `None`.
     async fn query(&self, node: Option<NodeId>, request: &Ask) -> Result<Told, CallError> {
         match self.send(node, request).await? {
-            Answer::Done(encoded) => Told::decode(encoded).map_err(|_| unexpected_response()),
+            Answer::Done(encoded_response) => {
+                Told::decode(encoded_response).map_err(|_| unexpected_response())
+            }
             Answer::Refused(Refusal::Malformed) => Err(CallError::Denied(
                 "the node does not support this request: it must run two-phase or three-phase \
                  commit and, if it is a `consensus-node` server, release 0.1.3 or later"

@@ -45,6 +45,7 @@ pub enum JoinError {
          remove it (`operator()?.remove`) and join under a node ID that the \
          cluster has never had"
     )]
+    #[doc(alias = "InitialMember")]
     Founder {
         /// The node's ID.
         node: NodeId,
@@ -115,19 +116,21 @@ fn has_disk(data_dir: &Path) -> Result<bool, JoinError> {
     }
 }
 
-/// Formats a data directory with `init` under a temporary name, then renames it. A half-created
+/// Formats a data directory with `format_dir` under a temporary name, then renames it. A half-created
 /// directory would look like the mount point of a missing volume, and never be formatted.
 fn format_atomically(
     data_dir: &Path,
-    init: impl FnOnce(&Path) -> Result<DiskId, FormatError>,
+    format_dir: impl FnOnce(&Path) -> Result<DiskId, FormatError>,
 ) -> Result<(), JoinError> {
     let temp_path = atomic_rename::temporary_path(data_dir);
-    let create_result = init(&temp_path).map_err(JoinError::from).and_then(|_| {
-        atomic_rename::rename_durably(&temp_path, data_dir).map_err(|source| JoinError::Io {
-            path: data_dir.to_owned(),
-            source,
-        })
-    });
+    let create_result = format_dir(&temp_path)
+        .map_err(JoinError::from)
+        .and_then(|_| {
+            atomic_rename::rename_durably(&temp_path, data_dir).map_err(|source| JoinError::Io {
+                path: data_dir.to_owned(),
+                source,
+            })
+        });
     if create_result.is_err() {
         let _ = fs::remove_dir_all(&temp_path);
     }

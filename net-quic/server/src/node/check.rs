@@ -33,14 +33,14 @@ use std::{
 ///
 /// # Errors
 /// A refusal if the file cannot be parsed.
-pub(super) fn run<R: Registry>(file: &Path) -> anyhow::Result<u8> {
-    let (mut config, mut problems) = Config::parse(file)?;
+pub(super) fn run<R: Registry>(config_path: &Path) -> anyhow::Result<u8> {
+    let (mut config, mut problems) = Config::parse(config_path)?;
     super::canonicalize_algorithm::<R>(&mut config);
     super::data_directory::load_stored_joins(&mut config);
     check_protocol::<R>(&config, &mut problems);
     let can_rejoin = super::can_rejoin::<R>(&config);
     problems.extend(config.shared_address(super::supports_multiple_groups::<R>(&config.algorithm)));
-    let log = check_identity_and_data_dir(file, &config, can_rejoin, &mut problems);
+    let log = check_identity_and_data_dir(config_path, &config, can_rejoin, &mut problems);
     if let Some(log) = &log {
         let stored_problem = stored_state_problem::<R>(&config, log)
             .map(|problem| filter_rejoin_advice(problem, can_rejoin));
@@ -53,15 +53,19 @@ pub(super) fn run<R: Registry>(file: &Path) -> anyhow::Result<u8> {
     let mut warnings = unresolved_hosts(&config);
     check_preferred_leaders::<R>(&config, log.as_ref(), &mut problems, &mut warnings);
     for warning in &warnings {
-        crate::output::eshowln!("warning: {}: {warning}", file.display());
+        crate::output::eshowln!("warning: {}: {warning}", config_path.display());
     }
     for problem in &problems {
-        crate::output::eshowln!("problem: {}: {problem}", file.display());
+        crate::output::eshowln!("problem: {}: {problem}", config_path.display());
     }
     if !problems.is_empty() {
         return Ok(REFUSED);
     }
-    crate::output::showln!("{}: node {} would start", file.display(), config.node);
+    crate::output::showln!(
+        "{}: node {} would start",
+        config_path.display(),
+        config.node
+    );
     Ok(DONE)
 }
 
@@ -109,15 +113,15 @@ fn unavailable_addresses(config: &Config) -> Vec<String> {
 
 /// Reports a certificate that belongs to another node, or that the node's own CRLs revoke.
 fn certificate_problem(config: &Config, identity: &Identity) -> Option<String> {
-    let (file, role) = (config.identity.certificate.display(), identity.name().role);
+    let (certificate_path, role) = (config.identity.certificate.display(), identity.name().role);
     if role != Role::Node(NodeId(config.node)) {
         let node = config.node;
         return Some(format!(
-            "{file} is the certificate of {role}, and this is node {node}"
+            "{certificate_path} is the certificate of {role}, and this is node {node}"
         ));
     }
     let error = identity.verify().err()?;
-    Some(format!("{file}: {error}"))
+    Some(format!("{certificate_path}: {error}"))
 }
 
 /// Reads the members of the node's first group from its log.
@@ -202,22 +206,24 @@ impl PlacedVisitor for ProtocolChecker<'_> {
 }
 
 fn check_protocol<R: Registry>(config: &Config, problems: &mut Vec<String>) {
-    let name = &config.algorithm[..];
-    if program::is_baseline(name) {
+    let algorithm = &config.algorithm[..];
+    if program::is_baseline(algorithm) {
         return;
     }
-    if !R::names().contains(&name) {
+    if !R::names().contains(&algorithm) {
         let known_names = R::names().join(", ");
-        return problems.push(format!("algorithm `{name}` is not one of {known_names}"));
+        return problems.push(format!(
+            "algorithm `{algorithm}` is not one of {known_names}"
+        ));
     }
     problems.extend(super::inapplicable_settings::<R>(config));
     let may_join = match config.joins {
         Joins::Founds => true,
-        Joins::New => super::supports_multiple_groups::<R>(name),
+        Joins::New => super::supports_multiple_groups::<R>(algorithm),
         Joins::Again(_) => super::can_rejoin::<R>(config),
     };
     if !may_join {
-        problems.push(format!("joins: {name} does not support adding nodes"));
+        problems.push(format!("joins: {algorithm} does not support adding nodes"));
     }
     problems.extend(config.cannot_join());
     let initial_members = initial_members(config);
@@ -293,13 +299,17 @@ fn stored_state_problem<R: Registry>(config: &Config, log: &Inspection) -> Optio
 /// Checks the identity files and the data directory. Returns the log if it is intact and belongs to
 /// this node.
 fn check_identity_and_data_dir(
-    file: &Path,
+    config_path: &Path,
     config: &Config,
     can_rejoin: bool,
     problems: &mut Vec<String>,
 ) -> Option<Inspection> {
-    let files = &config.identity;
-    let identity_problems = Identity::problems(&files.certificate, &files.key, &files.authority);
+    let identity_files = &config.identity;
+    let identity_problems = Identity::problems(
+        &identity_files.certificate,
+        &identity_files.key,
+        &identity_files.authority,
+    );
     if !identity_problems.is_empty() {
         problems.extend(
             identity_problems
@@ -308,7 +318,7 @@ fn check_identity_and_data_dir(
         );
         return None;
     }
-    let identity = match files.load() {
+    let identity = match identity_files.load() {
         Ok(identity) => identity,
         Err(error) => {
             problems.push(one_line(&error.into()));
@@ -325,7 +335,7 @@ fn check_identity_and_data_dir(
     };
     let mut data_dir_problems = Vec::new();
     let log = check_data_dir(
-        file,
+        config_path,
         config,
         log_identity,
         can_rejoin,
@@ -360,7 +370,7 @@ fn write_access_problem(dir: &Path) -> Option<String> {
 }
 
 fn check_data_dir(
-    file: &Path,
+    config_path: &Path,
     config: &Config,
     log_identity: wal::Identity,
     can_rejoin: bool,
@@ -370,7 +380,12 @@ fn check_data_dir(
     let problem = match wal::whose(dir) {
         Err(OpenError::NotFormatted { .. }) if config.disk.is_some() => {
             let lost_disk_id = config.disk.map(|disk| disk.0).unwrap_or_default();
-            Some(lost_disk_message(file, config, lost_disk_id, can_rejoin))
+            Some(lost_disk_message(
+                config_path,
+                config,
+                lost_disk_id,
+                can_rejoin,
+            ))
         }
         Err(error) => Some(one_line(&error.into())),
         Ok((stored_identity, _)) if stored_identity != log_identity => {

@@ -26,12 +26,12 @@ type SettingValues = BTreeMap<String, String>;
 /// # Errors
 /// A refusal that names the setting.
 pub(crate) async fn check_routing(
-    file: &Path,
+    config_path: &Path,
     config: &Config,
     client: &Client,
 ) -> anyhow::Result<()> {
     let expected = [(GROUPS_SETTING.to_owned(), config.groups.to_string())];
-    check(file, client, &expected.into()).await
+    check_against_nodes(config_path, client, &expected.into()).await
 }
 
 /// Like [`check_routing`], and checks that the nodes run this program's store. Another application
@@ -40,13 +40,13 @@ pub(crate) async fn check_routing(
 /// # Errors
 /// A refusal that names the setting.
 pub(crate) async fn check_store<R: Registry>(
-    file: &Path,
+    config_path: &Path,
     config: &Config,
     client: &Client,
 ) -> anyhow::Result<()> {
     let mut expected = ExpectedSettings::of::<R>(config).application;
     expected.insert(GROUPS_SETTING.to_owned(), config.groups.to_string());
-    check(file, client, &expected).await
+    check_against_nodes(config_path, client, &expected).await
 }
 
 /// The application that a node with `config` runs. `None` if the file's members or options are
@@ -95,25 +95,29 @@ impl PlacedVisitor for ExpectedSettings<'_> {
 /// # Errors
 /// A refusal that names the setting.
 pub(super) async fn check_all<R: Registry>(
-    file: &Path,
+    config_path: &Path,
     config: &Config,
     client: &Client,
 ) -> anyhow::Result<()> {
     // With another number of groups, the nodes may not have the group that is asked next.
-    check_routing(file, config, client).await?;
+    check_routing(config_path, config, client).await?;
     let mut expected = ExpectedSettings::of::<R>(config);
     expected.protocol.append(&mut expected.application);
     let group = config.group_ids().next().unwrap_or_default();
-    check(file, &client.group(group), &expected.protocol).await
+    check_against_nodes(config_path, &client.group(group), &expected.protocol).await
 }
 
-async fn check(file: &Path, client: &Client, expected: &SettingValues) -> anyhow::Result<()> {
+async fn check_against_nodes(
+    config_path: &Path,
+    client: &Client,
+    expected: &SettingValues,
+) -> anyhow::Result<()> {
     let mut requests = JoinSet::new();
     for node in client.nodes() {
         let client = client.clone();
         requests.spawn(async move {
-            let text = client.inspect(node, REPLY_TIMEOUT).await.ok()?;
-            Some((node, serde_json::from_str::<Value>(&text).ok()?))
+            let status_json = client.inspect(node, REPLY_TIMEOUT).await.ok()?;
+            Some((node, serde_json::from_str::<Value>(&status_json).ok()?))
         });
     }
     let mut comparison = ReplyComparison::new(requests.len());
@@ -128,11 +132,11 @@ async fn check(file: &Path, client: &Client, expected: &SettingValues) -> anyhow
         (Some(name), Some(_)) => Err(refusal(format!(
             "{}: the cluster runs the application {name:?}, and this program does not: use the \
              service's own program, which replaces a disk with `ClusterDir::rejoin`",
-            file.display()
+            config_path.display()
         ))),
         (None, Some(difference)) => Err(refusal(format!(
             "{}: {difference}: correct the file, or use that of another node",
-            file.display()
+            config_path.display()
         ))),
         (_, None) => Ok(()),
     }
@@ -211,9 +215,9 @@ mod tests {
     #[test]
     fn a_file_is_compared_with_the_majority_of_the_nodes() {
         let status = |groups: &str, differences: &[&str]| json!({"settings": {"groups": groups}, "settings_differ": differences, "connected": [9]});
-        let (healthy, older_release) = (status("4", &[]), json!({"connected": [9]}));
+        let (healthy_status, older_release) = (status("4", &[]), json!({"connected": [9]}));
         let (same_groups, other_groups) = (status("4", &["…"]), status("3", &["…"]));
-        assert_eq!(outcome(&[&healthy]), (1, None));
+        assert_eq!(outcome(&[&healthy_status]), (1, None));
         assert_eq!(outcome(&[&older_release, &older_release]), (2, None));
         assert_eq!(
             outcome(&[&other_groups, &same_groups, &same_groups]),

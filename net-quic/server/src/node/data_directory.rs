@@ -46,7 +46,7 @@ pub(super) fn load_stored_joins(config: &mut Config) {
 /// # Errors
 /// A refusal if the disk is missing, cannot be written, or is not the node's disk at bootstrap.
 pub(super) fn record_disk_ids(
-    file: &Path,
+    config_path: &Path,
     config: &Config,
     log_identity: wal::Identity,
     can_rejoin: bool,
@@ -60,7 +60,7 @@ pub(super) fn record_disk_ids(
         // The start itself would advise formatting, which is right only for a new node.
         (Err(wal::OpenError::NotFormatted { .. }), Some(lost_disk_id)) => {
             return Err(refusal(lost_disk_message(
-                file,
+                config_path,
                 config,
                 lost_disk_id.0,
                 can_rejoin,
@@ -152,7 +152,7 @@ pub(super) fn stale_config_problem(config: &Config) -> Option<String> {
 
 /// Instructions for an operator whose data directory is gone.
 pub(super) fn lost_disk_message(
-    file: &Path,
+    config_path: &Path,
     config: &Config,
     lost_disk_id: DiskId,
     can_rejoin: bool,
@@ -164,15 +164,15 @@ pub(super) fn lost_disk_message(
         config.node,
         config.data.display(),
         lost_disk_remedy(config, lost_disk_id, can_rejoin),
-        file.display()
+        config_path.display()
     )
 }
 
 /// The remedies for the missing disk `lost_disk_id`.
 fn lost_disk_remedy(config: &Config, lost_disk_id: DiskId, can_rejoin: bool) -> String {
-    let is_lost =
+    let holds_lost_disk =
         |directory: &PathBuf| wal::whose(directory).is_ok_and(|(_, disk)| disk == lost_disk_id);
-    let directory = archived_directories(&config.data).find(is_lost);
+    let directory = archived_directories(&config.data).find(holds_lost_disk);
     let directory = directory.map_or_else(
         || "the old data directory".to_owned(),
         |directory| directory.display().to_string(),

@@ -26,7 +26,7 @@ use std::path::Path;
 /// # Errors
 /// A refusal if the directory belongs to another node, or this node's directory is lost.
 pub(super) fn run(
-    file: &Path,
+    config_path: &Path,
     config: &Config,
     cluster: ClusterId,
     can_rejoin: bool,
@@ -57,7 +57,7 @@ pub(super) fn run(
         Err(OpenError::NotFormatted { .. }) => {
             if let Some(Disk(lost_disk_id)) = config.disk {
                 return Err(refusal(lost_disk_message(
-                    file,
+                    config_path,
                     config,
                     lost_disk_id,
                     can_rejoin,
@@ -75,12 +75,12 @@ pub(super) fn run(
         }
     };
     if config.disk.is_none()
-        && let Err(error) = config::set_values(file, &[("disk", format!("\"{disk}\""))])
+        && let Err(error) = config::set_values(config_path, &[("disk", format!("\"{disk}\""))])
     {
         crate::output::eshowln!(
             "warning: {} cannot be written ({error}): add the line `disk = \"{disk}\"` at the top \
              yourself, so that a lost disk is never mistaken for a new one",
-            file.display()
+            config_path.display()
         );
     }
     Ok(DONE)

@@ -68,9 +68,9 @@ impl IdentityReloader {
 fn new_watcher(files: IdentityFiles) -> IdentityWatcher {
     IdentityWatcher::new(move || {
         let paths = [&files.certificate, &files.key, &files.authority];
-        let linked_crl = revocation::symlinked_crl_file(&files.authority);
+        let linked_crl_path = revocation::symlinked_crl_file(&files.authority);
         let paths = paths.into_iter().chain(&files.revoked).cloned();
-        paths.chain(linked_crl).collect()
+        paths.chain(linked_crl_path).collect()
     })
 }
 
@@ -79,14 +79,14 @@ fn log_success(identity: &Identity) {
         .name()
         .not_after
         .duration_since(platform::wall_clock());
-    let days = remaining_validity.unwrap_or_default().as_secs() / (24 * 3600);
+    let remaining_days = remaining_validity.unwrap_or_default().as_secs() / (24 * 3600);
     let revocation_note = match identity.revoked().is_empty() {
         true => ", and there is no revocation list",
         false => ", and revoked certificates are rejected",
     };
     // The operator may have renewed another copy, or have put the list in another directory.
     tracing::warn!(
-        "the files of the identity were read again: the certificate is valid for {days} days{revocation_note}"
+        "the files of the identity were read again: the certificate is valid for {remaining_days} days{revocation_note}"
     );
     // A new list applies even if it revokes the certificate that is in use.
     if let Err(error) = identity.verify() {

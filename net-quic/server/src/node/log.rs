@@ -27,8 +27,8 @@ const KNOWN_TARGETS: [&str; 12] = [
 /// Initializes logging. A mistake in `RUST_LOG` neither stops the node from starting nor hides
 /// errors.
 pub(super) fn start() {
-    let text = env::var_os(FILTER_ENV_VAR).unwrap_or_default();
-    let (filter, mistakes) = build_filter(&text.to_string_lossy());
+    let filter_text = env::var_os(FILTER_ENV_VAR).unwrap_or_default();
+    let (filter, mistakes) = build_filter(&filter_text.to_string_lossy());
     let queue = stderr_queue::start();
     tracing_subscriber::fmt()
         .with_env_filter(filter)
@@ -42,59 +42,65 @@ pub(super) fn start() {
     }
 }
 
-/// Builds the filter, and lists likely mistakes in `text`. Taken literally, a mistyped directive
+/// Builds the filter, and lists likely mistakes in `filter_text`. Taken literally, a mistyped directive
 /// would disable all other output, including errors.
-fn build_filter(text: &str) -> (EnvFilter, Vec<String>) {
-    let parts = text.split(',').map(str::trim);
-    let parts = parts.filter(|part| !part.is_empty());
-    let (mut parts, invalid_parts): (Vec<_>, Vec<_>) =
-        parts.partition(|part| is_valid_directive(part));
-    let mut mistakes: Vec<_> = invalid_parts
+fn build_filter(filter_text: &str) -> (EnvFilter, Vec<String>) {
+    let directives = filter_text.split(',').map(str::trim);
+    let directives = directives.filter(|directive| !directive.is_empty());
+    let (mut directives, invalid_directives): (Vec<_>, Vec<_>) =
+        directives.partition(|directive| is_valid_directive(directive));
+    let mut mistakes: Vec<_> = invalid_directives
         .iter()
-        .map(|part| {
+        .map(|directive| {
             format!(
-                "`{part}` selects nothing: write off, error, warn, info, debug or trace, or one of them for a module, such \
+                "`{directive}` selects nothing: write off, error, warn, info, debug or trace, or one of them for a module, such \
                  as warn,net_quic=debug"
             )
         })
         .collect();
-    if !parts.iter().any(|part| part.parse::<LevelFilter>().is_ok()) {
-        let suspicious_parts = parts.iter().filter(|part| is_unknown_target(part));
-        mistakes.extend(suspicious_parts.map(|part| {
+    if !directives
+        .iter()
+        .any(|directive| directive.parse::<LevelFilter>().is_ok())
+    {
+        let suspicious_directives = directives
+            .iter()
+            .filter(|directive| is_unknown_target(directive));
+        mistakes.extend(suspicious_directives.map(|directive| {
             format!(
-                "`{part}` is not a log level, so it is treated as a module; warnings from other \
+                "`{directive}` is not a log level, so it is treated as a module; warnings from other \
                  modules are shown too"
             )
         }));
-        if parts.is_empty() || !mistakes.is_empty() {
-            parts.push("warn");
+        if directives.is_empty() || !mistakes.is_empty() {
+            directives.push("warn");
         }
     }
-    let directives: Vec<_> = parts
+    let expanded_directives: Vec<_> = directives
         .into_iter()
         .flat_map(with_current_crate_name)
         .collect();
     (
-        EnvFilter::builder().parse_lossy(directives.join(",")),
+        EnvFilter::builder().parse_lossy(expanded_directives.join(",")),
         mistakes,
     )
 }
 
 /// Up to release 0.1.1 this crate's modules were in `xtask`, so a directive for `xtask` selects both.
 fn with_current_crate_name(directive: &str) -> impl Iterator<Item = String> {
-    let rest = directive.strip_prefix("xtask");
-    let current_directive = rest.map(|rest| format!("consensus_node{rest}"));
+    let suffix = directive.strip_prefix("xtask");
+    let current_directive = suffix.map(|suffix| format!("consensus_node{suffix}"));
     current_directive.into_iter().chain([directive.to_owned()])
 }
 
-fn is_valid_directive(part: &str) -> bool {
+fn is_valid_directive(directive: &str) -> bool {
     // A span may have fields with any value.
-    part.parse::<Directive>().is_ok() && (part.contains('[') || !part.contains([' ', '\t', ';']))
+    directive.parse::<Directive>().is_ok()
+        && (directive.contains('[') || !directive.contains([' ', '\t', ';']))
 }
 
-fn is_unknown_target(part: &str) -> bool {
-    let module = part.split("::").next().unwrap_or_default();
-    !part.contains(['[', '=']) && !KNOWN_TARGETS.contains(&module)
+fn is_unknown_target(directive: &str) -> bool {
+    let module = directive.split("::").next().unwrap_or_default();
+    !directive.contains(['[', '=']) && !KNOWN_TARGETS.contains(&module)
 }
 
 #[cfg(test)]
@@ -115,7 +121,7 @@ mod tests {
             let (filter, mistakes) = build_filter(text);
             assert_eq!((filter.to_string().as_str(), mistakes.len()), (expected, 0));
         }
-        for (text, module, mistake_count) in [
+        for (text, expected_directive, mistake_count) in [
             (
                 "warn, consensus_request=trace",
                 "consensus_request=trace",
@@ -129,9 +135,9 @@ mod tests {
         ] {
             let (filter, problems) = build_filter(text);
             let filter = filter.to_string();
-            let parts: Vec<_> = filter.split(',').collect();
+            let directives: Vec<_> = filter.split(',').collect();
             assert!(
-                parts.contains(&"warn") && parts.contains(&module),
+                directives.contains(&"warn") && directives.contains(&expected_directive),
                 "{filter}"
             );
             assert_eq!(problems.len(), mistake_count, "{problems:?}");

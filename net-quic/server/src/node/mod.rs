@@ -118,8 +118,12 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
     check::check_before_start(&config, &identity).map_err(config_error)?;
     protocol_options::warn_of_classic_mode(&config);
     // Rejoining renames the data directory, so it comes after all checks of the configuration.
-    if let Some(operator) = &flags.rejoin {
-        config = crate::operate::run(readmit::<R>(Rejoin::new(&flags.config, config, operator)))?;
+    if let Some(operator_dir) = &flags.rejoin {
+        config = crate::operate::run(readmit::<R>(Rejoin::new(
+            &flags.config,
+            config,
+            operator_dir,
+        )))?;
         reload_triggers.reloader.config = config.clone();
     }
     if let Some(problem) = config.cannot_join() {
@@ -156,16 +160,16 @@ async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 }
 
 /// Whether a node can have several groups of this algorithm.
-fn supports_multiple_groups<R: Registry>(name: &str) -> bool {
-    struct IsLog(bool);
-    impl Visitor for IsLog {
+fn supports_multiple_groups<R: Registry>(algorithm: &str) -> bool {
+    struct IsLogVisitor(bool);
+    impl Visitor for IsLogVisitor {
         fn visit<A: Runnable>(&mut self) {
             self.0 = A::CONTRACT == Contract::ReplicatedLog;
         }
     }
-    let mut is_log = IsLog(false);
-    R::named(name, &mut is_log);
-    is_log.0
+    let mut visitor = IsLogVisitor(false);
+    R::named(algorithm, &mut visitor);
+    visitor.0
 }
 
 /// Whether the cluster can readmit a node: true for replicated logs, which include shards.
@@ -178,11 +182,16 @@ fn can_rejoin<R: Registry>(config: &Config) -> bool {
 ///
 /// # Errors
 /// A refusal if the membership is fixed.
-fn check_duplicate_addresses<R: Registry>(file: &Path, config: &Config) -> anyhow::Result<()> {
+fn check_duplicate_addresses<R: Registry>(
+    config_path: &Path,
+    config: &Config,
+) -> anyhow::Result<()> {
     let members_can_change = supports_multiple_groups::<R>(&config.algorithm);
     match config.shared_address(members_can_change) {
-        Some(problem) if members_can_change => tracing::warn!("{}: {problem}", file.display()),
-        Some(problem) => return Err(refusal(format!("{}: {problem}", file.display()))),
+        Some(problem) if members_can_change => {
+            tracing::warn!("{}: {problem}", config_path.display())
+        }
+        Some(problem) => return Err(refusal(format!("{}: {problem}", config_path.display()))),
         None => {}
     }
     Ok(())
@@ -190,18 +199,18 @@ fn check_duplicate_addresses<R: Registry>(file: &Path, config: &Config) -> anyho
 
 /// Reports settings that do not apply to the algorithm.
 fn inapplicable_settings<R: Registry>(config: &Config) -> Vec<String> {
-    let (name, mut problems) = (&config.algorithm, Vec::new());
-    if config.shards.is_some() && name != SHARDED {
-        problems.push(format!("shards is for {SHARDED}; {name} has none"));
+    let (algorithm, mut problems) = (&config.algorithm, Vec::new());
+    if config.shards.is_some() && algorithm != SHARDED {
+        problems.push(format!("shards is for {SHARDED}; {algorithm} has none"));
     }
     if config.election_timeout.is_some() && !config.has_election_timeout() {
         problems.push(format!(
-            "election_timeout is for raft and multipaxos; {name} does not use it"
+            "election_timeout is for raft and multipaxos; {algorithm} does not use it"
         ));
     }
-    if config.groups > 1 && !supports_multiple_groups::<R>(name) {
+    if config.groups > 1 && !supports_multiple_groups::<R>(algorithm) {
         problems.push(format!(
-            "groups = {} is for replicated logs, such as raft and multipaxos; {name} keeps none",
+            "groups = {} is for replicated logs, such as raft and multipaxos; {algorithm} keeps none",
             config.groups
         ));
     }
@@ -222,8 +231,8 @@ fn unsupported_coordinator_message(config: &Config) -> String {
             "coordinator = \"{coordinator_name}\" cannot be used with shards: there each transaction is coordinated by a shard"
         );
     }
-    let name = &config.algorithm;
-    format!("{name} has no coordinator that could be {coordinator_name} here")
+    let algorithm = &config.algorithm;
+    format!("{algorithm} has no coordinator that could be {coordinator_name} here")
 }
 
 /// Only a warning, because earlier releases started with such a file.
@@ -259,9 +268,9 @@ fn visit_without_options<R: Registry>(config: &Config, visitor: &mut impl Placed
     choices.shards = config.shards;
     // A joining node may list no peers yet.
     let participant_count = config.nodes().max(1).saturating_sub(coordinator.nodes());
-    let name = &config.algorithm;
+    let algorithm = &config.algorithm;
     participant_count > 0
-        && placed_with::<R>(name, coordinator, participant_count, choices, visitor)
+        && placed_with::<R>(algorithm, coordinator, participant_count, choices, visitor)
 }
 
 /// The options of a configuration whose algorithm is `A`.

@@ -8,6 +8,7 @@ use net_quic::node::OfflineDirectory;
 ///
 /// # Errors
 /// If a node has the directory open, or it cannot be renamed or created.
+#[doc(alias = "replace_data_dir")]
 pub fn renew(config: &Config) -> anyhow::Result<DiskId> {
     let directory = OfflineDirectory::resolve(&config.data)?;
     directory.archive()?;
@@ -34,11 +35,12 @@ pub(super) mod tests {
 
     impl TestDir {
         pub(in crate::node) fn new(
-            name: &str,
+            dir_prefix: &str,
             addresses: &[SocketAddr],
         ) -> (Self, ClusterDir, Config) {
-            let dir = tempfile::TempDir::with_prefix(name).expect("a temporary directory");
-            let directory = Self(dir.path().join("cluster"), dir);
+            let temp_dir =
+                tempfile::TempDir::with_prefix(dir_prefix).expect("a temporary directory");
+            let directory = Self(temp_dir.path().join("cluster"), temp_dir);
             let cluster = ClusterDir::open_or_create(&directory.0, addresses).expect("it is new");
             let mut text = format!(
                 "algorithm = \"raft\"\nnode = 1\nlisten = \"{}\"\ndata = \"data-1/\"\n[identity]\n\
@@ -73,26 +75,29 @@ pub(super) mod tests {
     #[test]
     fn a_symlinked_directory_is_replaced_at_its_target() {
         let (directory, _, config) = TestDir::new("linked", &free_addresses(1));
-        let (data_dir, disk) = (directory.0.join("data-1"), directory.0.join("disk"));
-        fs::create_dir(&disk).expect("the test directory is writable");
-        fs::rename(&data_dir, disk.join("one")).expect("the test directory is writable");
+        let (data_dir, mount_point) = (directory.0.join("data-1"), directory.0.join("disk"));
+        fs::create_dir(&mount_point).expect("the test directory is writable");
+        fs::rename(&data_dir, mount_point.join("one")).expect("the test directory is writable");
         std::os::unix::fs::symlink("disk/one", &data_dir).expect("nothing is there");
         renew(&config).expect("it is moved aside");
-        assert!(disk.join("one.damaged-1/identity").exists());
+        assert!(mount_point.join("one.damaged-1/identity").exists());
         // The newly mounted disk is still empty.
-        fs::remove_dir_all(disk.join("one")).expect("the test directory is writable");
-        fs::create_dir(disk.join("one")).expect("the test directory is writable");
+        fs::remove_dir_all(mount_point.join("one")).expect("the test directory is writable");
+        fs::create_dir(mount_point.join("one")).expect("the test directory is writable");
         renew(&config).expect("there is nothing to move");
         // A retry after the group did not respond.
         renew(&config).expect("there is nothing to keep");
-        assert!(disk.join("one/identity").exists() && !disk.join("one.damaged-2").exists());
+        assert!(
+            mount_point.join("one/identity").exists()
+                && !mount_point.join("one.damaged-2").exists()
+        );
         assert!(fs::read_link(&data_dir).is_ok(), "the link is kept");
 
         // Simulate an unmounted disk: the mount point exists and is empty.
-        fs::remove_dir_all(disk.join("one")).expect("the test directory is writable");
+        fs::remove_dir_all(mount_point.join("one")).expect("the test directory is writable");
         let error = renew(&config).expect_err("the disk is not mounted");
         assert!(format!("{error:#}").contains("mount its disk"), "{error:#}");
-        assert!(!disk.join("one").exists());
+        assert!(!mount_point.join("one").exists());
     }
 
     /// A mount point cannot be renamed.

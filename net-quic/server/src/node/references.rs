@@ -19,9 +19,9 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) fn unlisted_leaders(config: &Config) -> Vec<NodeId> {
     let (initial_members, local_node) = (config.founders(), NodeId(config.node));
     let preferred_leaders = config.preferred_leaders.iter().copied().map(NodeId);
-    let unlisted =
+    let unlisted_nodes =
         preferred_leaders.filter(|node| *node != local_node && !initial_members.contains(node));
-    unlisted.collect()
+    unlisted_nodes.collect()
 }
 
 /// The message for an entry of `preferred_leaders` that is not a member.
@@ -41,7 +41,7 @@ pub(super) fn unresolved_hosts(config: &Config) -> Vec<String> {
 fn unresolved_hosts_with(config: &Config, resolve: fn(&str) -> io::Result<()>) -> Vec<String> {
     let mut hosts = config.listed();
     hosts.retain(|_, host| host.name().is_some());
-    let (sender, results) = mpsc::channel();
+    let (sender, result_receiver) = mpsc::channel();
     let mut failures = BTreeMap::new();
     for (&node, host) in &hosts {
         failures.insert(node, "the name server does not respond".to_owned());
@@ -52,7 +52,7 @@ fn unresolved_hosts_with(config: &Config, resolve: fn(&str) -> io::Result<()>) -
     drop(sender);
     let deadline = Instant::now() + RESOLVE_TIMEOUT;
     let time_remaining = || deadline.saturating_duration_since(Instant::now());
-    while let Ok((node, result)) = results.recv_timeout(time_remaining()) {
+    while let Ok((node, result)) = result_receiver.recv_timeout(time_remaining()) {
         match result {
             Ok(()) => failures.remove(&node),
             Err(error) => failures.insert(node, error.to_string()),

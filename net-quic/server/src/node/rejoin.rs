@@ -52,12 +52,12 @@ pub struct Rejoin {
 impl Rejoin {
     /// The rejoin of all groups that `config` names.
     #[must_use]
-    pub fn new(file: &Path, config: Config, operator: &Path) -> Self {
+    pub fn new(file: &Path, config: Config, operator_dir: &Path) -> Self {
         Self {
             file: file.to_owned(),
             groups: config.group_ids().collect(),
             config,
-            operator: operator.to_owned(),
+            operator: operator_dir.to_owned(),
             intact_disk: None,
         }
     }
@@ -123,20 +123,20 @@ impl Rejoin {
                 peer_entries(Vec::from_iter(replacement.other_voters())).map_err(config_error)?
             }
         };
-        let readmitted = if is_persistent(&self.config) {
-            let readmitted = replacement.readmit(&data_dir, &address).await;
-            readmitted.map(|readmitted| (readmitted.disk, readmitted.index))
+        let readmission = if is_persistent(&self.config) {
+            let readmission = replacement.readmit(&data_dir, &address).await;
+            readmission.map(|readmission| (readmission.disk, readmission.index))
         } else {
             // An in-memory node generates its disk ID when it starts.
             let change = Change::Readmit(net_quic::member_at(node, DiskId::default(), &address));
-            let changed = client
+            let change_result = client
                 .ensure(&change, &options)
                 .await
                 .map_err(ReplaceError::from);
-            changed.map(|changed| (DiskId::default(), changed.index))
+            change_result.map(|outcome| (DiskId::default(), outcome.index))
         };
-        let (disk, index) = match readmitted {
-            Ok(readmitted) => readmitted,
+        let (disk, index) = match readmission {
+            Ok(readmission) => readmission,
             Err(error) => {
                 let error = match error {
                     ReplaceError::Change(error) => describe_change_error(&client, groups, error)
@@ -275,20 +275,26 @@ fn peer_entries(members: Vec<(NodeId, HostAddress)>) -> Result<Vec<Peer>, String
 }
 
 /// The file that saves a node's address between its removal from the group and its addition.
-fn address_file(file: &Path) -> PathBuf {
-    let mut name = file.as_os_str().to_owned();
+fn address_file(config_path: &Path) -> PathBuf {
+    let mut name = config_path.as_os_str().to_owned();
     name.push(".address");
     name.into()
 }
 
 /// Saves and returns the address that the groups report. If they report none, returns the one that
 /// an interrupted command saved.
-fn save_or_load_address(file: &Path, known_address: Option<HostAddress>) -> Option<HostAddress> {
+fn save_or_load_address(
+    config_path: &Path,
+    known_address: Option<HostAddress>,
+) -> Option<HostAddress> {
     let Some(known_address) = known_address else {
-        return fs::read_to_string(address_file(file)).ok()?.parse().ok();
+        return fs::read_to_string(address_file(config_path))
+            .ok()?
+            .parse()
+            .ok();
     };
     // Best effort: the file is needed only if this command is interrupted.
-    let _ = fs::write(address_file(file), known_address.to_string());
+    let _ = fs::write(address_file(config_path), known_address.to_string());
     Some(known_address)
 }
 
@@ -397,7 +403,10 @@ fn old_data_hint(data_dir: &Path) -> String {
 fn hosts_listed_in(directory: &Path) -> BTreeSet<(NodeId, HostAddress)> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let files = entries.map(|entry| entry.path());
-    let files = files.filter(|file| file.extension().is_some_and(|kind| kind == "toml"));
+    let files = files.filter(|file| {
+        file.extension()
+            .is_some_and(|extension| extension == "toml")
+    });
     // An unreadable file may belong to another program.
     let configs = files.filter_map(|file| Config::read(&file).ok());
     configs.flat_map(|config| config.hosts()).collect()
@@ -542,25 +551,26 @@ mod tests {
     async fn other_nodes_are_found_by_the_newer_of_two_files() {
         let addresses = free_addresses(3);
         let (directory, cluster, current_config) = TestDir::new("stale", &addresses[..2]);
-        let start = cluster.start::<Raft, _>(NodeId(2), KeyValue::default());
-        let _node_2 = start.await.expect("it starts");
+        let start_future = cluster.start::<Raft, _>(NodeId(2), KeyValue::default());
+        let _node_2 = start_future.await.expect("it starts");
         let mut stale_config = current_config.clone();
         stale_config.peers[1].address = addresses[2].to_string();
-        let operator = directory.0.join("operator");
-        fs::create_dir(&operator).expect("the test directory is writable");
+        let operator_dir = directory.0.join("operator");
+        fs::create_dir(&operator_dir).expect("the test directory is writable");
         for name in ["ca.pem", "operator.pem", "operator.key"] {
-            fs::copy(directory.0.join(name), operator.join(name)).expect("it is there");
+            fs::copy(directory.0.join(name), operator_dir.join(name)).expect("it is there");
         }
         for (own_config, operator_config) in [
             (&stale_config, &current_config),
             (&current_config, &stale_config),
         ] {
             let text = toml::to_string(operator_config).expect("it can be written");
-            fs::write(operator.join("node-1.toml"), text).expect("the test directory is writable");
+            fs::write(operator_dir.join("node-1.toml"), text)
+                .expect("the test directory is writable");
             let rejoin = Rejoin::new(
                 &directory.0.join("node-1.toml"),
                 own_config.clone(),
-                &operator,
+                &operator_dir,
             );
             let client = rejoin.client().await.expect("its certificate is there");
             let status = client.inspect(NodeId(2), Duration::from_secs(20)).await;
@@ -573,8 +583,8 @@ mod tests {
     async fn a_rejoin_needs_a_leader() {
         let (directory, cluster, config) = TestDir::new("no-leader", &free_addresses(3));
         // One node of three cannot elect a leader.
-        let start = cluster.start::<Raft, _>(NodeId(2), KeyValue::default());
-        let _node_2 = start.await.expect("it starts");
+        let start_future = cluster.start::<Raft, _>(NodeId(2), KeyValue::default());
+        let _node_2 = start_future.await.expect("it starts");
         let rejoin = Rejoin::new(&directory.0.join("node-1.toml"), config, &directory.0);
         let client = rejoin.client().await.expect("its certificate is there");
         let options = ChangeOptions::default().with_timeout(Duration::ZERO);
@@ -590,11 +600,11 @@ mod tests {
         let start = |node| cluster.start::<Raft, _>(NodeId(node), KeyValue::default());
         let (node_1, node_2) = tokio::join!(start(1), start(2));
         let (node_1, node_2) = (node_1.expect("it starts"), node_2.expect("it starts"));
-        let ready = (
+        let ready_results = (
             node_1.wait_until_ready().await,
             node_2.wait_until_ready().await,
         );
-        assert!(ready.0.is_some() && ready.1.is_some());
+        assert!(ready_results.0.is_some() && ready_results.1.is_some());
         let rejoin = Rejoin::new(&directory.0.join("node-1.toml"), config, &directory.0);
         let promote_result = tokio::time::timeout(Duration::from_secs(60), rejoin.promote()).await;
         assert!(matches!(promote_result, Ok(Ok(()))), "{promote_result:?}");

@@ -81,32 +81,34 @@ impl Reloader {
                 read_result.ok()
             }
         };
-        let files = new_config.as_ref().map(|new_config| &new_config.identity);
-        self.identity_reloader.reload(replicas[0].1, files).await;
+        let identity_files = new_config.as_ref().map(|new_config| &new_config.identity);
+        self.identity_reloader
+            .reload(replicas[0].1, identity_files)
+            .await;
         if let Some(new_config) = new_config {
-            apply::<R, A>(replicas, &self.file, &mut self.config, &new_config);
+            apply_settings::<R, A>(replicas, &self.file, &mut self.config, &new_config);
         }
     }
 }
 
 /// Applies the settings in `new_config`, and updates `config`, which holds the settings in effect.
-fn apply<R: Registry, A: Runnable>(
+fn apply_settings<R: Registry, A: Runnable>(
     replicas: &Replicas<'_, A>,
-    file: &Path,
+    config_path: &Path,
     config: &mut Config,
     new_config: &Config,
 ) {
     let first_replica = replicas[0].1;
     config.identity.clone_from(&new_config.identity);
-    log_unknown_leaders(first_replica, file, new_config);
-    log_unapplied(file, config, new_config);
+    log_unknown_leaders(first_replica, config_path, new_config);
+    log_unapplied(config_path, config, new_config);
     first_replica.set_hosts(new_config.hosts());
     // Track the current addresses, for the error if a later file omits a peer.
     for peer in &mut config.peers {
         if let Some(new_peer) = new_config
             .peers
             .iter()
-            .find(|other| other.node == peer.node)
+            .find(|candidate| candidate.node == peer.node)
         {
             peer.address.clone_from(&new_peer.address);
         }
@@ -161,8 +163,8 @@ fn apply<R: Registry, A: Runnable>(
 /// Sets each replica's preferred leaders, based on its group's current voters.
 pub(super) fn prefer_leaders<A: Runnable>(replicas: &Replicas<'_, A>, config: &Config) {
     for (group, replica) in replicas {
-        let members = replica.group();
-        let voters = members
+        let current_membership = replica.group();
+        let voters = current_membership
             .iter()
             .flat_map(|membership| &membership.members.voters);
         let mut voters: Vec<_> = voters.map(|member| member.node).collect();
@@ -239,7 +241,7 @@ fn set_election_timeout<R: Registry, A: Runnable>(
 }
 
 /// Logs the entries of `preferred_leaders` that have no effect.
-fn log_unknown_leaders<A: Runnable>(replica: &RunningNode<A>, file: &Path, config: &Config) {
+fn log_unknown_leaders<A: Runnable>(replica: &RunningNode<A>, config_path: &Path, config: &Config) {
     let membership = replica.group();
     for leader in unlisted_leaders(config) {
         let mut members = membership.iter().flat_map(|membership| {
@@ -247,16 +249,20 @@ fn log_unknown_leaders<A: Runnable>(replica: &RunningNode<A>, file: &Path, confi
             members.voters.iter().chain(&members.learners)
         });
         if membership.is_some() && !members.any(|member| member.node == leader) {
-            tracing::warn!("{}: {}", file.display(), not_a_member_message(leader));
+            tracing::warn!(
+                "{}: {}",
+                config_path.display(),
+                not_a_member_message(leader)
+            );
         }
     }
 }
 
 /// Logs the changes that cannot be applied.
-fn log_unapplied(file: &Path, current_config: &Config, new_config: &Config) {
-    let file = file.display();
+fn log_unapplied(config_path: &Path, current_config: &Config, new_config: &Config) {
+    let config_path = config_path.display();
     for key in restart_changes(current_config, new_config) {
-        tracing::error!("{file}: `{key}` cannot change while the node runs: restart it");
+        tracing::error!("{config_path}: `{key}` cannot change while the node runs: restart it");
     }
     for key in immutable_changes(current_config, new_config) {
         let fixed_scope = match key {
@@ -265,14 +271,14 @@ fn log_unapplied(file: &Path, current_config: &Config, new_config: &Config) {
             _ => "cluster",
         };
         tracing::error!(
-            "{file}: `{key}` never changes in the life of a {fixed_scope}: {} before the next start",
+            "{config_path}: `{key}` never changes in the life of a {fixed_scope}: {} before the next start",
             undo_advice(current_config, key)
         );
     }
     let changed_members = changed_initial_members(current_config, new_config);
     if !changed_members.is_empty() {
         tracing::error!(
-            "{file}: [[peer]] must always list the initial members of the cluster, or the next start may fail: undo the \
+            "{config_path}: [[peer]] must always list the initial members of the cluster, or the next start may fail: undo the \
              change of node {}. `{} members` adds and removes nodes",
             changed_members.join(", "),
             crate::program::name()
@@ -363,7 +369,7 @@ fn restart_changes(current_config: &Config, new_config: &Config) -> Vec<&'static
     ])
 }
 
-fn changed_keys<const N: usize>(keys: [(&'static str, bool); N]) -> Vec<&'static str> {
-    let changed = keys.into_iter().filter(|(_, is_same)| !is_same);
-    changed.map(|(key, _)| key).collect()
+fn changed_keys<const N: usize>(key_comparisons: [(&'static str, bool); N]) -> Vec<&'static str> {
+    let changed_entries = key_comparisons.into_iter().filter(|(_, is_same)| !is_same);
+    changed_entries.map(|(key, _)| key).collect()
 }

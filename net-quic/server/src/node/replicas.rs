@@ -46,7 +46,7 @@ impl<A: Runnable> Replicas<A> {
         // Setting this after the start is safe: nodes with several groups share no group with this
         // one.
         node.require_equal(GROUPS_SETTING, "1");
-        await_later_members(config, &node);
+        start_grace_period_if_unconfirmed(config, &node);
         Ok(Self {
             replicas: vec![(GroupId::default(), node)],
             host: None,
@@ -55,18 +55,22 @@ impl<A: Runnable> Replicas<A> {
 
     async fn start_on_host(config: &Config, settings: Settings<A>) -> anyhow::Result<Self> {
         let to_refusal = |error| refusal(explain_start_error(config, error));
-        let (protocol, runtime_options) = (settings.protocol.clone(), settings.runtime.clone());
+        let (protocol_options, runtime_options) =
+            (settings.protocol.clone(), settings.runtime.clone());
         let host = Host::start(host_settings(settings))
             .await
             .map_err(to_refusal)?;
-        let stored_groups = host.groups().into_iter().map(|hosted| hosted.group);
+        let stored_groups = host
+            .groups()
+            .into_iter()
+            .map(|hosted_group| hosted_group.group);
         check_group_count(config, stored_groups).map_err(refused)?;
         store_group_count(config);
         host.require_equal(GROUPS_SETTING, &config.groups.to_string());
-        let start = async |group| {
+        let start_group = async |group| {
             let mut settings = ReplicaSettings::new(group, config.founders());
             settings.joins = config.joins != Joins::Founds;
-            settings.protocol = protocol.clone();
+            settings.protocol = protocol_options.clone();
             // Use the same options as with one group, so that results are comparable. The store
             // never blocks, so it gets its own task only if the file asks for one.
             settings.runtime = runtime::Options {
@@ -76,10 +80,10 @@ impl<A: Runnable> Replicas<A> {
             let startup = compiled::start_replica(&host, settings);
             let startup = startup
                 .await
-                .inspect(|replica| await_later_members(config, replica));
+                .inspect(|replica| start_grace_period_if_unconfirmed(config, replica));
             startup.map(|replica| (group, replica))
         };
-        let starts = stream::iter(config.group_ids()).map(start);
+        let starts = stream::iter(config.group_ids()).map(start_group);
         let replicas = starts.buffered(CONCURRENT_STARTS).try_collect().await;
         let replicas = replicas.map_err(to_refusal)?;
         Ok(Self {
@@ -120,7 +124,7 @@ impl<A: Runnable> Replicas<A> {
         let exits = self.replicas.iter_mut().map(|(_, replica)| replica.wait());
         let mut exits: Vec<_> = exits.map(Box::pin).collect();
         let first_exit = poll_fn(|context| {
-            let mut poll_results = exits.iter_mut().map(|wait| wait.as_mut().poll(context));
+            let mut poll_results = exits.iter_mut().map(|exit| exit.as_mut().poll(context));
             poll_results
                 .find(|poll_result| poll_result.is_ready())
                 .unwrap_or(Poll::Pending)
@@ -149,8 +153,8 @@ impl<A: Runnable> Replicas<A> {
 
 /// No peer confirms the disk of the only initial member, so at its first start it may replace a
 /// lost one, unless the file names it.
-fn await_later_members<A: Runnable>(config: &Config, replica: &RunningNode<A>) {
-    let is_unconfirmed = matches!(&config.peers[..], [only] if only.disk.is_none());
+fn start_grace_period_if_unconfirmed<A: Runnable>(config: &Config, replica: &RunningNode<A>) {
+    let is_unconfirmed = matches!(&config.peers[..], [only_peer] if only_peer.disk.is_none());
     if is_unconfirmed
         && config.joins == Joins::Founds
         && is_persistent(config)

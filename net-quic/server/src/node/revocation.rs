@@ -17,9 +17,9 @@ const CRL_FILE_NAME: &str = "revoked.pem";
 pub(super) fn load(
     identity: Identity,
     configured_crl: Option<&Path>,
-    authorities: &[&Path],
+    ca_paths: &[&Path],
 ) -> Result<Identity, NetError> {
-    let crl_files = authorities
+    let crl_files = ca_paths
         .iter()
         .flat_map(|authority| crl_files_beside(authority));
     let mut crls = Vec::new();
@@ -39,26 +39,28 @@ pub(super) fn load(
 
 /// The default file, if it is a symbolic link. Only then does a change of it cause a reload: a
 /// regular file appears before the new key that belongs with it.
-pub(super) fn symlinked_crl_file(authority: &Path) -> Option<PathBuf> {
-    Some(authority.with_file_name(CRL_FILE_NAME)).filter(|file| file.is_symlink())
+pub(super) fn symlinked_crl_file(ca_path: &Path) -> Option<PathBuf> {
+    Some(ca_path.with_file_name(CRL_FILE_NAME)).filter(|file| file.is_symlink())
 }
 
-/// The CRL files beside `authority` and beside the file that it links to. In a pod, the latter is
+/// The CRL files beside `ca_path` and beside the file that it links to. In a pod, the latter is
 /// in the Secret, which may get its first list at any time.
-fn crl_files_beside(authority: &Path) -> Vec<PathBuf> {
-    let target = fs::canonicalize(authority).ok();
-    let paths = target.as_deref().into_iter().chain([authority]);
+fn crl_files_beside(ca_path: &Path) -> Vec<PathBuf> {
+    let target = fs::canonicalize(ca_path).ok();
+    let paths = target.as_deref().into_iter().chain([ca_path]);
     paths.filter_map(crl_file_beside).collect()
 }
 
-fn crl_file_beside(authority: &Path) -> Option<PathBuf> {
-    let file = authority.with_file_name(CRL_FILE_NAME);
+fn crl_file_beside(ca_path: &Path) -> Option<PathBuf> {
+    let file = ca_path.with_file_name(CRL_FILE_NAME);
     let is_absent = match (fs::metadata(&file), fs::read_link(&file)) {
         (Ok(_), _) => false,
         (Err(error), _) if error.kind() != ErrorKind::NotFound => false,
         // A dangling link may lead to a disk that is not mounted, and must not be skipped. But the
         // directory from which the CA was read is mounted, and so really has no list.
-        (Err(_), Ok(link)) => fs::read_link(authority).is_ok_and(|ca| ca.parent() == link.parent()),
+        (Err(_), Ok(crl_target)) => {
+            fs::read_link(ca_path).is_ok_and(|ca_target| ca_target.parent() == crl_target.parent())
+        }
         (Err(_), Err(_)) => true,
     };
     (!is_absent).then_some(file)
@@ -78,9 +80,13 @@ mod tests {
         fs::write(root.join("secret/ca.pem"), "")?;
         symlink("secret/ca.pem", &authority)?;
         assert!(crl_files_beside(&authority).is_empty());
-        for (target, count) in [("secret/revoked.pem", 0), ("unmounted/revoked.pem", 1)] {
+        for (target, expected_count) in [("secret/revoked.pem", 0), ("unmounted/revoked.pem", 1)] {
             symlink(target, &crl_path)?;
-            assert_eq!(crl_files_beside(&authority).len(), count, "{target}");
+            assert_eq!(
+                crl_files_beside(&authority).len(),
+                expected_count,
+                "{target}"
+            );
             fs::remove_file(&crl_path)?;
         }
         // An older list on the volume does not hide the Secret's.

@@ -71,7 +71,10 @@ async fn serve<R: Registry, A: Runnable>(
     identity: Identity,
     options: A::Options,
     flags: &NodeFlags,
-    ReloadTriggers { requests, reloader }: &mut ReloadTriggers,
+    ReloadTriggers {
+        requests: reload_requests,
+        reloader,
+    }: &mut ReloadTriggers,
 ) -> anyhow::Result<u8> {
     let terminated = terminated()?;
     let mut settings = build_settings::<A>(&config, identity)?;
@@ -86,8 +89,8 @@ async fn serve<R: Registry, A: Runnable>(
         settings.files = faulty_disk.clone();
     }
     let mut replicas = start_replicas(&flags.config, &config, settings).await?;
-    if let Some(operator) = &flags.rejoin {
-        let rejoin = Rejoin::new(&flags.config, config.clone(), operator);
+    if let Some(operator_dir) = &flags.rejoin {
+        let rejoin = Rejoin::new(&flags.config, config.clone(), operator_dir);
         tokio::spawn(async move {
             if let Err(error) = rejoin.promote().await {
                 tracing::error!("cannot promote this node: {error:#}");
@@ -97,12 +100,15 @@ async fn serve<R: Registry, A: Runnable>(
     if let Some(address) = config.monitor {
         replicas.monitor(address).await.map_err(refused)?;
     }
-    let is_remote = config.supervisor.is_some_and(|parent| parent.is_remote());
-    if is_remote || faulty_disk.is_some() {
-        supervised::serve_disk_commands(is_remote, move |command| match &faulty_disk {
-            Some(faulty_disk) => faulty_disk.inject(command),
-            None => Err("this node was not started with disk fault injection".to_owned()),
-        })?;
+    let has_remote_supervisor = config.supervisor.is_some_and(|parent| parent.is_remote());
+    if has_remote_supervisor || faulty_disk.is_some() {
+        supervised::serve_disk_commands(
+            has_remote_supervisor,
+            move |command| match &faulty_disk {
+                Some(faulty_disk) => faulty_disk.inject(command),
+                None => Err("this node was not started with disk fault injection".to_owned()),
+            },
+        )?;
     }
     tokio::pin!(terminated);
     let mut preference_ticker = interval(LEADER_PREFERENCE_INTERVAL);
@@ -119,7 +125,7 @@ async fn serve<R: Registry, A: Runnable>(
             _ = identity_ticker.tick(), if config.supervisor.is_none() => {
                 reloader.identity_reloader.poll(replicas.first()).await;
             }
-            () = requests.next() => reloader.reload::<R, A>(&replicas.all()).await,
+            () = reload_requests.next() => reloader.reload::<R, A>(&replicas.all()).await,
             exit_result = replicas.wait() => {
                 exit_result.context("the node has stopped")?;
                 return Ok(DONE);
@@ -130,26 +136,26 @@ async fn serve<R: Registry, A: Runnable>(
     Ok(DONE)
 }
 
-/// Starts the node of the configuration `file` as the command does, but without its checks of the
+/// Starts the node of the configuration `config_path` as the command does, but without its checks of the
 /// machine, signals and monitor. For the whole-node simulator.
 ///
 /// # Errors
 /// A refusal if the node cannot start.
 pub async fn start<A: Runnable>(
-    file: &Path,
+    config_path: &Path,
     options: A::Options,
     link: Option<LinkControl>,
 ) -> anyhow::Result<Replicas<A>> {
-    let mut config = Config::read(file)?;
+    let mut config = Config::read(config_path)?;
     super::data_directory::load_stored_joins(&mut config);
     let mut settings = build_settings::<A>(&config, config.identity.load()?)?;
     (settings.protocol, settings.link) = (options, link);
-    start_replicas(file, &config, settings).await
+    start_replicas(config_path, &config, settings).await
 }
 
 /// Starts the replicas, and applies the settings that can also be reloaded.
 async fn start_replicas<A: Runnable>(
-    file: &Path,
+    config_path: &Path,
     config: &Config,
     settings: Settings<A>,
 ) -> anyhow::Result<Replicas<A>> {
@@ -157,7 +163,7 @@ async fn start_replicas<A: Runnable>(
         cluster: settings.cluster,
         node: settings.node,
     };
-    record_disk_ids(file, config, log_identity, A::READMITS)?;
+    record_disk_ids(config_path, config, log_identity, A::READMITS)?;
     let start_result = Replicas::start(config, settings).await;
     let replicas = start_result
         .map_err(|error| refusal(filter_rejoin_advice(one_line(&error), A::READMITS)))?;
@@ -185,6 +191,7 @@ async fn start_replicas<A: Runnable>(
 }
 
 /// Reports this node's address to the parent, and returns the addresses of all nodes.
+#[doc(alias = "exchange_addresses")]
 pub async fn meet(
     config: &Config,
     address: SocketAddr,

@@ -37,7 +37,7 @@ pub(crate) fn read_group_count(data_dir: &Path) -> anyhow::Result<Option<u32>> {
     let bytes = match RealFileSystem.read(&file, FILE_BYTES_MAX) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) if error.kind() == ErrorKind::FileTooLarge => Vec::new(),
-        read => read.with_context(|| format!("cannot read {}", file.display()))?,
+        read_result => read_result.with_context(|| format!("cannot read {}", file.display()))?,
     };
     let text = str::from_utf8(&bytes).unwrap_or_default();
     let group_count = match text.trim_end().split_once(' ') {
@@ -75,16 +75,20 @@ pub(super) fn check_group_count(
     if !is_persistent(config) {
         return Ok(());
     }
-    let (groups, data_dir) = (config.groups, config.data.display());
+    let (configured_count, data_dir) = (config.groups, config.data.display());
     if let Some(stored_count) =
-        read_group_count(&config.data)?.filter(|stored_count| *stored_count != groups)
+        read_group_count(&config.data)?.filter(|stored_count| *stored_count != configured_count)
     {
         anyhow::bail!(
-            "groups = {groups}: {data_dir} was created with groups = {stored_count}; {FIXED_COUNT_REASON}"
+            "groups = {configured_count}: {data_dir} was created with groups = {stored_count}; {FIXED_COUNT_REASON}"
         );
     }
     // A directory from an earlier release has no `groups/number`.
-    let is_unexpected = |group: &GroupId| config.group_ids().all(|configured| configured != *group);
+    let is_unexpected = |group: &GroupId| {
+        config
+            .group_ids()
+            .all(|configured_group| configured_group != *group)
+    };
     match stored_groups.into_iter().find(is_unexpected) {
         Some(group) => anyhow::bail!(unexpected_group_message(config, group)),
         None => Ok(()),
@@ -92,8 +96,10 @@ pub(super) fn check_group_count(
 }
 
 fn unexpected_group_message(config: &Config, GroupId(unexpected_group): GroupId) -> String {
-    let (groups, data_dir) = (config.groups, config.data.display());
-    format!("groups = {groups}: {data_dir} has group {unexpected_group} too; {FIXED_COUNT_REASON}")
+    let (configured_count, data_dir) = (config.groups, config.data.display());
+    format!(
+        "groups = {configured_count}: {data_dir} has group {unexpected_group} too; {FIXED_COUNT_REASON}"
+    )
 }
 
 /// Stores the number of groups before the first one is bootstrapped. Failure is only logged: a full
@@ -160,8 +166,8 @@ mod tests {
     fn the_group_count_is_stored_once_and_corruption_is_reported() {
         let (_directory, _, mut config) = TestDir::new("number", &free_addresses(1));
         std::fs::create_dir(config.data.join("groups")).expect("it is a node without a host");
-        for groups in [2, 3] {
-            config.groups = groups;
+        for group_count in [2, 3] {
+            config.groups = group_count;
             store_group_count(&config);
         }
         let error = check_group_count(&config, []).expect_err("it had two");
@@ -180,14 +186,15 @@ mod tests {
     #[test]
     fn errors_describe_shards_as_a_setting_not_an_algorithm() {
         let (_directory, _, mut config) = TestDir::new("shards", &free_addresses(1));
-        let mut message_for = |shards, stored: &str, started: &str| {
+        let mut message_for = |shards, stored_protocol: &str, started_protocol: &str| {
             config.shards = shards;
-            let (stored, started) = (stored.to_owned(), started.to_owned());
+            let (stored_protocol, started_protocol) =
+                (stored_protocol.to_owned(), started_protocol.to_owned());
             let dir = "data-1".into();
             let error = StartError::OtherProtocol {
                 dir,
-                found: stored,
-                started,
+                found: stored_protocol,
+                started: started_protocol,
             };
             explain_start_error(&config, error)
         };

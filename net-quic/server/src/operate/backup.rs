@@ -48,7 +48,7 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
         let config = nodes.config.as_deref().map(Config::read).transpose()?;
         let activity = Activity::begin("backup", BackupProgress::AwaitingLeader);
         let group_prefix = Mutex::new(String::new());
-        let report = move |progress: BackupProgress<'_>| {
+        let report_progress = move |progress: BackupProgress<'_>| {
             let mut prefix = group_prefix.lock().unwrap_or_else(PoisonError::into_inner);
             match progress {
                 BackupProgress::Group { .. } => *prefix = format!("{progress}: "),
@@ -58,10 +58,10 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
                 _ => activity.step(format_args!("{prefix}{progress}")),
             }
         };
-        let mut options = options.with_progress(report);
+        let mut options = options.with_progress(report_progress);
         let group = match (nodes.config.as_deref().zip(config.as_ref()), flags.group) {
-            (Some((file, config)), None) if config.groups > 1 => {
-                check_routing(file, config, &client).await?;
+            (Some((config_path, config)), None) if config.groups > 1 => {
+                check_routing(config_path, config, &client).await?;
                 // The file names all groups, so it does not matter which nodes list them.
                 options.required_groups = config.group_ids().collect();
                 options.nodes_down_max = usize::MAX;
@@ -224,8 +224,8 @@ pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
     } else {
         "raft"
     };
-    let name = flags.algorithm.as_deref().unwrap_or(default_algorithm);
-    let name = names::known(name, &R::names()).unwrap_or(name);
+    let algorithm = flags.algorithm.as_deref().unwrap_or(default_algorithm);
+    let algorithm = names::known(algorithm, &R::names()).unwrap_or(algorithm);
     activity.step(format_args!(
         "writing the data directories in {}",
         dir.display()
@@ -238,13 +238,13 @@ pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
             addresses: &addresses,
             result: None,
         };
-        R::named(name, &mut visitor);
+        R::named(algorithm, &mut visitor);
         visitor.result
     })?;
     drop(activity);
     let create_result = create_result.ok_or_else(|| {
         refusal(format!(
-            "`{name}` keeps no replicated log: a backup is restored into raft or multipaxos"
+            "`{algorithm}` keeps no replicated log: a backup is restored into raft or multipaxos"
         ))
     })?;
     let cluster = match create_result {
@@ -252,7 +252,7 @@ pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
         create_result => create_result.map_err(refused)?,
     };
     let group_ids: Vec<_> = groups.into_keys().collect();
-    layout::finish_with_groups(&cluster, dir, (name, &group_ids), &flags.at)?;
+    layout::finish_with_groups(&cluster, dir, (algorithm, &group_ids), &flags.at)?;
     Ok(DONE)
 }
 

@@ -116,7 +116,7 @@ pub(super) async fn ensure(
 ) -> anyhow::Result<Index> {
     match (client.ensure(change, options).await, change) {
         // The ID may be a typo, in which case the intended node is still in every group.
-        (Ok(changed), Change::Remove(node)) if !changed.is_new => {
+        (Ok(outcome), Change::Remove(node)) if !outcome.is_new => {
             Err(anyhow::Error::new(ChangeFailed {
                 error: ManageError::Impossible,
                 reason: match options.groups[..] {
@@ -125,7 +125,7 @@ pub(super) async fn ensure(
                 },
             }))
         }
-        (Ok(changed), _) => Ok(changed.index),
+        (Ok(outcome), _) => Ok(outcome.index),
         (Err(error), _) => Err(describe_change_error(client, &options.groups, error).await),
     }
 }
@@ -134,6 +134,7 @@ pub(super) async fn ensure(
 ///
 /// # Errors
 /// The response of the first group that was not changed, worded for an operator.
+#[doc(alias = "change_each_group")]
 pub async fn in_each(
     client: &Client,
     groups: &[GroupId],
@@ -167,6 +168,7 @@ pub(super) async fn undo_add(
 
 /// The group's response behind `error`, if any.
 #[must_use]
+#[doc(alias = "group_response")]
 pub fn answer(error: &anyhow::Error) -> Option<ManageError> {
     error
         .downcast_ref::<ChangeFailed>()
@@ -184,9 +186,10 @@ mod tests {
             "index": 9, "voters": [{ "node": 1 }], "learners": [{ "node": 2 }],
         } });
         let membership = newest_membership([&status]).expect("it has members");
-        let cannot_lead = |node| leadership_obstacle(&membership, NodeId(node)).unwrap_or_default();
-        assert_eq!(cannot_lead(5), "node 5 is not a member");
-        assert!(cannot_lead(2).contains("node 2 does not vote yet"));
-        assert_eq!(cannot_lead(1), "");
+        let obstacle_for =
+            |node| leadership_obstacle(&membership, NodeId(node)).unwrap_or_default();
+        assert_eq!(obstacle_for(5), "node 5 is not a member");
+        assert!(obstacle_for(2).contains("node 2 does not vote yet"));
+        assert_eq!(obstacle_for(1), "");
     }
 }

@@ -29,7 +29,7 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
         // The file lists only the initial members. Learn of later ones from the nodes that
         // responded.
         let mut added_nodes = Vec::new();
-        for (node, address) in members(&client, &statuses).await.addresses {
+        for (node, address) in fetch_members(&client, &statuses).await.addresses {
             if let Some(address) = address
                 && !statuses.contains_key(&node)
             {
@@ -38,7 +38,7 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
             }
         }
         statuses.extend(request_statuses(&client, added_nodes).await);
-        let members = members(&client, &statuses).await;
+        let members = fetch_members(&client, &statuses).await;
         Ok((statuses, members))
     })?;
     let leaderless_message = leaderless_problem(statuses.values().flatten());
@@ -106,14 +106,14 @@ impl Members {
     fn of(memberships: Vec<Membership>, is_complete: bool) -> Self {
         let (group_count, mut learner_group_counts) = (memberships.len(), BTreeMap::new());
         let mut inactive_voter_group_counts = BTreeMap::new();
-        for group in &memberships {
-            let votes = |node: &&NodeId| {
-                group
+        for membership in &memberships {
+            let is_voter = |node: &&NodeId| {
+                membership
                     .members
                     .get(*node)
                     .is_some_and(|member_info| member_info.votes)
             };
-            for node in group.left_out.iter().filter(votes) {
+            for node in membership.left_out.iter().filter(is_voter) {
                 *inactive_voter_group_counts.entry(*node).or_default() += 1;
             }
         }
@@ -178,23 +178,23 @@ impl Members {
     }
 }
 
-async fn members(client: &Client, statuses: &BTreeMap<NodeId, StatusResult>) -> Members {
+async fn fetch_members(client: &Client, statuses: &BTreeMap<NodeId, StatusResult>) -> Members {
     let mut groups = BTreeMap::<GroupId, GroupHosts>::new();
     for (node, node_status) in statuses {
         let host = node_status
             .as_ref()
             .ok()
             .and_then(|status| parse_status(status)?.host);
-        for group in host.into_iter().flat_map(|host| host.groups) {
+        for group_status in host.into_iter().flat_map(|host| host.groups) {
             let (hosts, reported_leader) = (
-                groups.entry(GroupId(group.group)).or_default(),
-                group.leader,
+                groups.entry(GroupId(group_status.group)).or_default(),
+                group_status.leader,
             );
             hosts.leader = hosts.leader.or(reported_leader.map(NodeId));
-            if group.state == "running" {
+            if group_status.state == "running" {
                 hosts.replica_nodes.push(*node);
                 if reported_leader.is_none() {
-                    hosts.leaderless.push(*node);
+                    hosts.leaderless_nodes.push(*node);
                 }
             }
         }
@@ -211,12 +211,12 @@ async fn members(client: &Client, statuses: &BTreeMap<NodeId, StatusResult>) -> 
             hosts.leader = hosts
                 .leader
                 .filter(|reported_leader| !is_down(reported_leader));
-            let group = client.group(group);
-            requests.spawn(async move { hosts.members(&group).await });
+            let group_client = client.group(group);
+            requests.spawn(async move { hosts.fetch_membership(&group_client).await });
         }
         let results = requests.join_all().await;
         let is_complete = results.iter().all(|(_, is_newest)| *is_newest);
-        memberships.extend(results.into_iter().filter_map(|(members, _)| members));
+        memberships.extend(results.into_iter().filter_map(|(membership, _)| membership));
         is_complete
     };
     Members::of(memberships, is_complete)
@@ -229,17 +229,18 @@ struct GroupHosts {
     /// The nodes that run a replica of the group.
     replica_nodes: Vec<NodeId>,
     /// Those among them that know no leader.
-    leaderless: Vec<NodeId>,
+    leaderless_nodes: Vec<NodeId>,
 }
 
 impl GroupHosts {
     /// The membership, and whether it is known to be current, which only the leader's is.
-    async fn members(&self, group: &Client) -> (Option<Membership>, bool) {
+    async fn fetch_membership(&self, group_client: &Client) -> (Option<Membership>, bool) {
         if let Some(leader) = self.leader
-            && let Some(mut membership) = newest_membership(&request_status(group, leader).await)
+            && let Some(mut membership) =
+                newest_membership(&request_status(group_client, leader).await)
         {
-            for node in &self.leaderless {
-                let status = request_status(group, *node).await;
+            for node in &self.leaderless_nodes {
+                let status = request_status(group_client, *node).await;
                 let is_left_out = status
                     .iter()
                     .filter_map(parse_status)
@@ -250,7 +251,7 @@ impl GroupHosts {
         }
         let mut statuses = Vec::new();
         for node in &self.replica_nodes {
-            statuses.extend(request_status(group, *node).await);
+            statuses.extend(request_status(group_client, *node).await);
         }
         (newest_membership(&statuses), false)
     }
@@ -262,10 +263,12 @@ fn leaderless_problem<'a>(statuses: impl Iterator<Item = &'a Value>) -> Option<S
     let mut has_leader = BTreeMap::<_, bool>::new();
     for status in statuses {
         let hosted_groups = status["groups"].as_array().into_iter().flatten();
-        let hosted_groups = hosted_groups.filter(|group| group["state"] != "stopped");
+        let hosted_groups = hosted_groups.filter(|group_status| group_status["state"] != "stopped");
         let single_group = Some(status).filter(|status| !status["log"].is_null());
-        for group in hosted_groups.chain(single_group) {
-            *has_leader.entry(group["group"].as_u64()).or_default() |= group["leader"].is_u64();
+        for group_status in hosted_groups.chain(single_group) {
+            *has_leader
+                .entry(group_status["group"].as_u64())
+                .or_default() |= group_status["leader"].is_u64();
         }
     }
     let leaderless_count = has_leader.values().filter(|is_known| !**is_known).count();
@@ -279,12 +282,12 @@ fn leaderless_problem<'a>(statuses: impl Iterator<Item = &'a Value>) -> Option<S
 }
 
 /// A node's status for `--json`, with a field that says whether it votes.
-fn with_votes_field(mut status: Value, votes: Option<bool>) -> Value {
+fn with_votes_field(mut status: Value, is_voter: Option<bool>) -> Value {
     // Until the node has read its log, it is unknown whether the group has readmitted its disk.
     let is_log_unread = status["members"].is_null() && !status["log"].is_null();
-    let votes = votes.filter(|votes| !(*votes && is_log_unread));
-    if let (Some(fields), Some(votes)) = (status.as_object_mut(), votes) {
-        fields.insert("votes".to_owned(), votes.into());
+    let is_voter = is_voter.filter(|is_voter| !(*is_voter && is_log_unread));
+    if let (Some(fields), Some(is_voter)) = (status.as_object_mut(), is_voter) {
+        fields.insert("votes".to_owned(), is_voter.into());
     }
     status
 }
@@ -316,10 +319,11 @@ fn table_row(status: &Value, problem: Option<String>) -> [String; 9] {
         disk_wait.filter(|disk_wait| disk_wait.as_secs() >= DISK_HANGS_AFTER_SECONDS);
     let disk_problem = disk_problem
         .or(hang_duration.map(|disk_wait| format!("disk hangs for {} s", disk_wait.as_secs())));
-    let list = |field: &str| status[field].as_array().into_iter().flatten();
-    let differences = list("settings_differ").filter_map(|text| Some(text.as_str()?.to_owned()));
+    let array_items = |field: &str| status[field].as_array().into_iter().flatten();
+    let differences =
+        array_items("settings_differ").filter_map(|text| Some(text.as_str()?.to_owned()));
     let bootstrap_notes =
-        list("bootstrap_awaits").map(|node| format!("blank disk, waits for node {node}"));
+        array_items("bootstrap_awaits").map(|node| format!("blank disk, waits for node {node}"));
     let problems = disk_problem
         .into_iter()
         .chain(differences)
@@ -343,7 +347,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn members(learners: &Value) -> Membership {
+    fn membership_with(learners: &Value) -> Membership {
         let status = json!({ "node": 1, "algorithm": "raft", "members": {
             "index": 9, "voters": [{ "node": 1 }, { "node": 2 }], "learners": learners,
         } });
@@ -355,7 +359,7 @@ mod tests {
     #[test]
     fn a_non_voting_member_is_reported_as_a_problem() {
         let (with_node_4, without_node_4) = (json!([{ "node": 4 }]), json!([]));
-        let single_group = Members::of(vec![members(&with_node_4)], true);
+        let single_group = Members::of(vec![membership_with(&with_node_4)], true);
         let problem = single_group.problem(NodeId(4)).unwrap_or_default();
         assert_eq!(problem, "does not vote: members --promote 4");
         let hung_disk = json!({ "counts": { "disk_waiting_ns": 56_000_000_000_u64 } });
@@ -386,7 +390,13 @@ mod tests {
         let host_status = json!({ "node": 1, "log": null, "groups": [] });
         assert_eq!(votes_field(host_status), true);
 
-        let two_groups = Members::of(vec![members(&with_node_4), members(&without_node_4)], true);
+        let two_groups = Members::of(
+            vec![
+                membership_with(&with_node_4),
+                membership_with(&without_node_4),
+            ],
+            true,
+        );
         let problem = two_groups.problem(NodeId(4)).unwrap_or_default();
         assert!(
             problem.starts_with("does not vote in 1 of 2 groups"),
@@ -399,7 +409,7 @@ mod tests {
             "index": 12, "voters": [{ "node": 1 }], "learners": [{ "node": 2 }],
         } });
         let first_group = newest_membership([&first_group]).expect("it has members");
-        let mut second_group = members(&without_node_4);
+        let mut second_group = membership_with(&without_node_4);
         second_group.left_out.extend([NodeId(2)]);
         let with_rejoining_node = Members::of(vec![first_group, second_group], true);
         let problem = with_rejoining_node.problem(NodeId(2)).unwrap_or_default();
@@ -413,23 +423,23 @@ mod tests {
     #[test]
     fn a_cluster_without_a_leader_is_unhealthy() {
         let status_with_leader = |leader: Option<u16>| json!({ "log": {}, "leader": leader });
-        let leaderless =
+        let problem_for =
             |statuses: &[Value]| leaderless_problem(statuses.iter()).unwrap_or_default();
         assert_eq!(
-            leaderless(&[status_with_leader(None), status_with_leader(None)]),
+            problem_for(&[status_with_leader(None), status_with_leader(None)]),
             "no node leads"
         );
         assert_eq!(
-            leaderless(&[status_with_leader(None), status_with_leader(Some(2))]),
+            problem_for(&[status_with_leader(None), status_with_leader(Some(2))]),
             ""
         );
         assert_eq!(
-            leaderless(&[json!({ "log": null, "leader": null })]),
+            problem_for(&[json!({ "log": null, "leader": null })]),
             "",
             "Paxos"
         );
         let group = |group: u32, leader: Option<u16>| json!({ "group": group, "leader": leader });
-        let host = json!({ "groups": [group(1, Some(1)), group(2, None)] });
-        assert_eq!(leaderless(&[host]), "no node leads 1 of 2 groups");
+        let host_status = json!({ "groups": [group(1, Some(1)), group(2, None)] });
+        assert_eq!(problem_for(&[host_status]), "no node leads 1 of 2 groups");
     }
 }

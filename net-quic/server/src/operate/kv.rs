@@ -33,7 +33,7 @@ pub(crate) fn kv<R: crate::Registry>(flags: &KvFlags) -> anyhow::Result<u8> {
         let config = Config::read(&flags.reach.config)?;
         let group_index = place_of(&key, config.groups as usize);
         let group = config.group_ids().nth(group_index).unwrap_or_default();
-        let client = reach::client(&flags.reach)?;
+        let client = reach::client_from_config(&flags.reach)?;
         check_store::<R>(&flags.reach.config, &config, &client).await?;
         let client = client.group(group);
         match config.shards {
@@ -72,8 +72,10 @@ async fn execute_on_log(
         Some(value) => call(client, kv::encode(&Operation::Put { key, value }), true).await?,
         None => {
             // Read without a session, which nodes with full disks cannot open.
-            let read = client.read(kv::encode(&Operation::Get { key }), REQUEST_TIMEOUT);
-            read.await.map_err(|error| operator_error(error, false))?
+            let read_future = client.read(kv::encode(&Operation::Get { key }), REQUEST_TIMEOUT);
+            read_future
+                .await
+                .map_err(|error| operator_error(error, false))?
         }
     };
     match Outcome::decode(result).map_err(refused)? {
@@ -153,10 +155,10 @@ mod tests {
         let message_for =
             |error, may_have_written| operator_error(error, may_have_written).to_string();
         assert!(message_for(SessionError::Unknown, true).contains("may have been written"));
-        let leaderless = SessionError::Refused(Refusal::NotLeader(None));
+        let no_leader_error = SessionError::Refused(Refusal::NotLeader(None));
         for message in [
             message_for(SessionError::Unknown, false),
-            message_for(leaderless, true),
+            message_for(no_leader_error, true),
         ] {
             assert!(message.starts_with("no response in time: `inspect`"));
         }

@@ -26,13 +26,15 @@ use std::{
 /// A refusal if the cluster cannot be created.
 pub(crate) fn init<R: Registry>(flags: &FoundFlags) -> anyhow::Result<u8> {
     let (dir, hosts) = (&flags.directory, &flags.at.at);
-    let name = names::known(&flags.algorithm, &R::names()).ok_or_else(|| {
-        let (name, known_names) = (&flags.algorithm, R::names().join(", "));
-        refusal(format!("algorithm `{name}` is not one of {known_names}"))
+    let algorithm = names::known(&flags.algorithm, &R::names()).ok_or_else(|| {
+        let (requested_name, known_names) = (&flags.algorithm, R::names().join(", "));
+        refusal(format!(
+            "algorithm `{requested_name}` is not one of {known_names}"
+        ))
     })?;
-    if flags.shards.is_some() && name != SHARDED {
+    if flags.shards.is_some() && algorithm != SHARDED {
         return Err(refusal(format!(
-            "--shards is for {SHARDED}; {name} has none"
+            "--shards is for {SHARDED}; {algorithm} has none"
         )));
     }
     let addresses = socket_addresses(hosts)?;
@@ -45,9 +47,9 @@ pub(crate) fn init<R: Registry>(flags: &FoundFlags) -> anyhow::Result<u8> {
     // Finish despite a signal: a directory without node files would make a second attempt fail.
     let _signals = crate::interrupt::Handler::install()?;
     let cluster = ClusterDir::open_or_create(dir, &addresses).map_err(refused)?;
-    let shards = flags.shards.map(|shards| format!("shards = {shards}\n"));
-    let settings = shards.unwrap_or_default() + initial_options_line(name);
-    write_node_files(&cluster, dir, (name, &settings), hosts)?;
+    let shards_line = flags.shards.map(|shards| format!("shards = {shards}\n"));
+    let extra_lines = shards_line.unwrap_or_default() + initial_options_line(algorithm);
+    write_node_files(&cluster, dir, (algorithm, &extra_lines), hosts)?;
     show_start_commands(dir, hosts);
     if flags.disks_later {
         remove_data_directories(&cluster, dir, hosts.len()).map_err(refused)?;
@@ -78,9 +80,9 @@ fn remove_data_directories(
 /// A refusal if there are too many nodes, or two have the same address.
 pub(super) fn socket_addresses(hosts: &[HostAddress]) -> anyhow::Result<Vec<SocketAddr>> {
     if hosts.len() > Members::MAX {
-        let (count, max) = (hosts.len(), Members::MAX);
+        let (node_count, nodes_max) = (hosts.len(), Members::MAX);
         return Err(refusal(format!(
-            "--at lists {count} nodes: a cluster can have at most {max}"
+            "--at lists {node_count} nodes: a cluster can have at most {nodes_max}"
         )));
     }
     let mut seen_hosts = BTreeSet::new();
@@ -117,9 +119,9 @@ pub(super) fn finish_with_groups(
         );
         return Ok(());
     }
-    let mut settings = String::new();
+    let mut extra_lines = String::new();
     if group_count > 1 {
-        settings = format!("groups = {group_count}\n");
+        extra_lines = format!("groups = {group_count}\n");
         for node in (1..).map(NodeId).take(hosts.len()) {
             let data_dir = cluster.data(node);
             let write_result = write_group_count(&data_dir, group_count);
@@ -129,7 +131,7 @@ pub(super) fn finish_with_groups(
         }
     }
     // The operator's commands accept these files for any application.
-    write_node_files(cluster, dir, (algorithm, &settings), hosts)?;
+    write_node_files(cluster, dir, (algorithm, &extra_lines), hosts)?;
     let first_group = groups.first().copied().unwrap_or_default();
     let application = stored_application(&cluster.data(NodeId(1)), first_group).map_err(refused)?;
     let addresses: Vec<_> = hosts.iter().map(ToString::to_string).collect();
@@ -156,31 +158,31 @@ pub(super) fn finish_with_groups(
 }
 
 /// Writes the nodes' configuration files into a cluster's directory.
-/// `settings` are further lines for every file.
+/// `extra_lines` are further lines for every file.
 ///
 /// # Errors
 /// A refusal if a file cannot be written.
 fn write_node_files(
     cluster: &ClusterDir,
     dir: &Path,
-    (algorithm, settings): (&str, &str),
+    (algorithm, extra_lines): (&str, &str),
     hosts: &[HostAddress],
 ) -> anyhow::Result<()> {
     let nodes = || (1..).map(NodeId).zip(hosts);
 
-    let mut peers = String::new();
+    let mut peer_tables = String::new();
     for (node, host) in nodes() {
         let (_, disk) = wal::whose(&cluster.data(node)).map_err(refused)?;
         let _ = write!(
-            peers,
+            peer_tables,
             "\n[[peer]]\nnode = {node}\naddress = \"{host}\"\ndisk = \"{disk}\"\n"
         );
     }
     for (node, host) in nodes() {
         let (_, disk) = wal::whose(&cluster.data(node)).map_err(refused)?;
         let text = format!(
-            "algorithm = \"{algorithm}\"\n{settings}node = {node}\nlisten = \"{}\"\ndata = \"data-{node}\"\ndisk = \"{disk}\"\n\n\
-             [identity]\ncertificate = \"node-{node}.pem\"\nkey = \"node-{node}.key\"\nauthority = \"ca.pem\"\n{peers}",
+            "algorithm = \"{algorithm}\"\n{extra_lines}node = {node}\nlisten = \"{}\"\ndata = \"data-{node}\"\ndisk = \"{disk}\"\n\n\
+             [identity]\ncertificate = \"node-{node}.pem\"\nkey = \"node-{node}.key\"\nauthority = \"ca.pem\"\n{peer_tables}",
             listen_address(host)
         );
         let file = dir.join(format!("node-{node}.toml"));

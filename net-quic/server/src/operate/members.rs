@@ -78,15 +78,19 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
                 ""
             };
             format!("node {node} is gone {log_position}{next_step}")
-        } else if let (Some(moved), Some((config, reach))) = (&action.moved, &config_and_reach) {
-            let result = change_address(&client, &groups, reach, config, moved).await;
+        } else if let (Some(moved_node), Some((config, reach))) = (&action.moved, &config_and_reach)
+        {
+            let result = change_address(&client, &groups, reach, config, moved_node).await;
             let log_position = describe_position(result.map_err(refused)?);
-            format!("node {} is at {} {log_position}", moved.node, moved.to)
+            format!(
+                "node {} is at {} {log_position}",
+                moved_node.node, moved_node.to
+            )
         } else {
-            let transfer =
+            let transfer_result =
                 transfer_leadership(&client, groups[0], action.lead.map(NodeId), CHANGE_TIMEOUT)
                     .await;
-            format!("node {} leads", transfer.map_err(refused)?)
+            format!("node {} leads", transfer_result.map_err(refused)?)
         };
         crate::output::showln!("{message}");
         Ok(DONE)
@@ -164,19 +168,22 @@ async fn report_catch_up(client: &Client, groups: &[GroupId], node: NodeId) -> I
 
 /// Describes the progress of `node` according to the leader's status.
 fn describe_catch_up<'a>(mut statuses: impl Iterator<Item = &'a Value>, node: NodeId) -> String {
-    let Some(leader) = statuses.find(|status| status["log"]["role"] == "leader") else {
+    let Some(leader_status) = statuses.find(|status| status["log"]["role"] == "leader") else {
         return "waiting for a leader".to_owned();
     };
-    let find =
+    let find_node_entry =
         |list: &'a Value, key: &str| list.as_array()?.iter().find(|item| item[key] == node.0);
-    let transfer = find(&leader["snapshots"]["sending"], "peer");
-    match (transfer, find(&leader["log"]["peers"], "node")) {
+    let transfer = find_node_entry(&leader_status["snapshots"]["sending"], "peer");
+    match (
+        transfer,
+        find_node_entry(&leader_status["log"]["peers"], "node"),
+    ) {
         (Some(transfer), _) => {
             let (sent_bytes, snapshot_bytes) = (&transfer["bytes"], &transfer["size"]);
             format!("node {node} has received {sent_bytes} of {snapshot_bytes} bytes of a snapshot")
         }
         (None, Some(peer)) if peer["active"] == true => {
-            let (matched_index, last_index) = (&peer["matched"], &leader["log"]["last"]);
+            let (matched_index, last_index) = (&peer["matched"], &leader_status["log"]["last"]);
             format!("node {node} has {matched_index} of {last_index} entries")
         }
         _ => format!("node {node} does not respond to the leader"),
@@ -190,7 +197,10 @@ async fn change_address(
     groups: &[GroupId],
     reach: &Reach,
     config: &Config,
-    MovedNode { node, to }: &MovedNode,
+    MovedNode {
+        node,
+        to: new_address,
+    }: &MovedNode,
 ) -> anyhow::Result<Index> {
     // The log has no address for an initial member. An added node may be listed in the file too,
     // once all initial members have been replaced.
@@ -200,39 +210,42 @@ async fn change_address(
             "node {node} is an initial member: change the address in its `[[peer]]` in every node's file, and send them SIGHUP"
         )));
     }
-    let new_address_client = reach::client_with_hosts(reach, config, [(*node, to.clone())].into())?;
+    let new_address_client =
+        reach::client_with_hosts(reach, config, [(*node, new_address.clone())].into())?;
     match request_status(&new_address_client, *node).await {
         // The node may be the leader, and the groups still report its old address.
-        Ok(_) => client.set_host(*node, to.clone()),
+        Ok(_) => client.set_host(*node, new_address.clone()),
         Err(error) if is_identity_mismatch(&error) => {
             return Err(refusal(format!(
-                "the process at {to} is not node {node}: {error}"
+                "the process at {new_address} is not node {node}: {error}"
             )));
         }
         Err(error) => {
             // The address may belong to another member that is down.
-            let members = newcomer::fetch_memberships(client, groups).await?;
-            let mut others = newcomer::members_at_address(to, config, &members);
-            if let Some((other, _)) = others.find(|(other, _)| *other != node) {
-                return Err(refusal(format!("node {other} has the address {to}")));
+            let memberships = newcomer::fetch_memberships(client, groups).await?;
+            let mut occupants = newcomer::members_at_address(new_address, config, &memberships);
+            if let Some((other_node, _)) = occupants.find(|(other_node, _)| *other_node != node) {
+                return Err(refusal(format!(
+                    "node {other_node} has the address {new_address}"
+                )));
             }
             crate::output::eshowln!(
-                "problem: node {node} does not respond at {to} yet, and clients need it there: \
+                "problem: node {node} does not respond at {new_address} yet, and clients need it there: \
                  {error}"
             );
         }
     }
-    let change = Change::Move(*node, to.clone());
+    let change = Change::Move(*node, new_address.clone());
     change_groups(client, groups, &change, CHANGE_TIMEOUT).await
 }
 
 async fn has_logged_address(client: &Client, groups: &[GroupId], node: NodeId) -> bool {
     // A protocol with fixed members reports none.
     let memberships = client.memberships(groups).await.unwrap_or_default();
-    let mut listings = memberships
+    let mut member_infos = memberships
         .iter()
-        .filter_map(|group| group.members.get(&node));
-    listings.any(|listing| listing.address.is_some())
+        .filter_map(|membership| membership.members.get(&node));
+    member_infos.any(|member_info| member_info.address.is_some())
 }
 
 /// The groups to change: all of them, unless one is named. A leadership transfer applies to a

@@ -122,11 +122,11 @@ mod tests {
             missing_leader_reason(&[Err(CallError::Denied(String::new()))])
                 .starts_with("no node leads")
         );
-        let rejected = Err(CallError::Unreachable {
+        let rejected_response = Err(CallError::Unreachable {
             node: NodeId(1),
             reason: "certificate revoked".to_owned(),
         });
-        let message = missing_leader_reason(&[timed_out(), rejected]);
+        let message = missing_leader_reason(&[timed_out(), rejected_response]);
         assert!(
             message.starts_with("no node answers (") && message.contains("revoked"),
             "{message}"

@@ -56,13 +56,13 @@ pub async fn add(
                 new_node.config_path.display()
             ))
         })?;
-        let votes = |group: &Membership| {
-            group
+        let is_voter_in = |membership: &Membership| {
+            membership
                 .members
                 .get(node_id)
                 .is_some_and(|member_info| member_info.votes)
         };
-        if memberships.iter().all(votes) {
+        if memberships.iter().all(is_voter_in) {
             return Ok(format!(
                 "node {node_id} has the address {host}, and votes already"
             ));
@@ -75,21 +75,25 @@ pub async fn add(
     }
     // Pick an ID above all members, since lower ones may belong to removed nodes. Existing files
     // rule out further IDs.
-    let member_ids = memberships.iter().flat_map(|group| group.members.keys());
+    let member_ids = memberships
+        .iter()
+        .flat_map(|membership| membership.members.keys());
     let highest_id = client.nodes().chain(member_ids.copied()).max();
     let candidate_ids = highest_id.unwrap_or_default().0.saturating_add(1)..=u16::MAX;
     let mut candidates = candidate_ids.map(|node_id| NewNode::new(NodeId(node_id), directory));
-    let attempt = attempt_key(host, &memberships);
+    let current_attempt_key = attempt_key(host, &memberships);
     let is_usable = |candidate: &NewNode| {
         let is_free = !candidate.config_path.exists() && !candidate.data_dir.exists();
-        is_free || candidate.resumable_disk(&attempt).is_some()
+        is_free || candidate.resumable_disk(&current_attempt_key).is_some()
     };
     let new_node = candidates
         .find(is_usable)
         .context("no unused node ID is left")?;
-    let disk = match new_node.resumable_disk(&attempt) {
+    let disk = match new_node.resumable_disk(&current_attempt_key) {
         Some(disk) => disk,
-        None => new_node.create_files(&authority, &config, directory, host, &attempt)?,
+        None => {
+            new_node.create_files(&authority, &config, directory, host, &current_attempt_key)?
+        }
     };
     let member = member_at(new_node.node_id, disk, host);
     match change_groups(client, groups, &Change::Add(member.clone()), timeout).await {
@@ -118,11 +122,11 @@ pub async fn add(
 /// reuse an earlier one's files only if this is unchanged. Otherwise the node may have been a
 /// member and voted on another machine.
 fn attempt_key(host: &HostAddress, memberships: &[Membership]) -> String {
-    let mut attempt = host.to_string();
-    for group in memberships {
-        let _ = write!(attempt, " {}", group.index);
+    let mut key = host.to_string();
+    for membership in memberships {
+        let _ = write!(key, " {}", membership.index);
     }
-    attempt
+    key
 }
 
 /// Removes a node's marker of an interrupted attempt, because the groups have changed its
@@ -156,7 +160,9 @@ pub(super) fn members_at_address<'a>(
     memberships: &'a [Membership],
 ) -> impl Iterator<Item = (&'a NodeId, &'a MemberInfo)> {
     let listed_addresses = config.listed();
-    let members = memberships.iter().flat_map(|group| &group.members);
+    let members = memberships
+        .iter()
+        .flat_map(|membership| &membership.members);
     members.filter(move |(node, member_info)| {
         listed_addresses.get(*node).or(member_info.address.as_ref()) == Some(host)
     })
@@ -194,12 +200,12 @@ impl NewNode {
     /// The disk ID of a node created by an earlier command with the same [`attempt_key`], interrupted
     /// before any group added it. `None` if the node has run here since, because its log may hold
     /// promises.
-    fn resumable_disk(&self, attempt: &str) -> Option<DiskId> {
+    fn resumable_disk(&self, attempt_key: &str) -> Option<DiskId> {
         let marker = fs::read_to_string(&self.marker_path).ok()?;
         let disk = Config::read(&self.config_path).ok()?.disk?.0;
         let inspection = wal::inspect(&self.data_dir).ok()?;
         let is_unused = inspection.disk == disk && inspection.boot == Boot::default();
-        (marker == attempt && is_unused).then_some(disk)
+        (marker == attempt_key && is_unused).then_some(disk)
     }
 
     /// Creates all the files or none. A leftover file would block this ID for the next attempt.
@@ -209,10 +215,10 @@ impl NewNode {
         config: &Config,
         directory: &Path,
         host: &HostAddress,
-        attempt: &str,
+        attempt_key: &str,
     ) -> anyhow::Result<DiskId> {
         self.claim_node_id()?;
-        let create_result = self.write_files(authority, config, directory, host, attempt);
+        let create_result = self.write_files(authority, config, directory, host, attempt_key);
         if create_result.is_err() {
             self.remove_files();
         }
@@ -242,14 +248,14 @@ impl NewNode {
         config: &Config,
         directory: &Path,
         host: &HostAddress,
-        attempt: &str,
+        attempt_key: &str,
     ) -> anyhow::Result<DiskId> {
         let identity = authority.issue(Role::Node(self.node_id)).map_err(refused)?;
         let (certificate, key) = (&self.files.certificate, &self.files.key);
         identity.save(certificate, key).map_err(refused)?;
         let disk =
             node::init(&self.data_dir, identity.name().cluster, self.node_id).map_err(refused)?;
-        fs::write(&self.marker_path, attempt)
+        fs::write(&self.marker_path, attempt_key)
             .with_context(|| format!("cannot write {}", self.marker_path.display()))
             .map_err(refused)?;
         let text = render_config(self.node_id, disk, config, directory, host);
@@ -330,8 +336,8 @@ fn render_config(
         config.algorithm,
         layout::listen_address(host)
     );
-    if let Some(revoked) = &config.identity.revoked {
-        let file = revoked.strip_prefix(directory).unwrap_or(revoked);
+    if let Some(crl_path) = &config.identity.revoked {
+        let file = crl_path.strip_prefix(directory).unwrap_or(crl_path);
         let file = toml::Value::from(file.display().to_string());
         let _ = writeln!(text, "revoked = {file}");
     }
@@ -392,8 +398,9 @@ mod tests {
             let Files {
                 certificate, key, ..
             } = &new_node.files;
-            let identity = new_node.data_dir.join("identity");
-            [certificate, key, &new_node.config_path, &identity].map(|file| fs::read(file).ok())
+            let identity_file = new_node.data_dir.join("identity");
+            [certificate, key, &new_node.config_path, &identity_file]
+                .map(|file| fs::read(file).ok())
         };
         let contents_before = read_files();
         assert!(contents_before.iter().all(Option::is_some));
@@ -411,18 +418,18 @@ mod tests {
         ClusterDir::open_or_create(&directory, &[initial_address]).expect("it is new");
         let authority = ClusterCa::load(&directory).expect("it was made");
         let [host, other_host] = ["db4:4700", "db5:4700"].map(|host| host.parse().expect("a name"));
-        let members = |index: u64| {
+        let memberships_at = |index: u64| {
             let status = json!({ "node": 1, "algorithm": "raft", "members": { "index": index, "voters": [{ "node": 1 }] } });
             [newest_membership([&status]).expect("it has members")]
         };
-        let first_attempt = attempt_key(&host, &members(7));
+        let first_attempt_key = attempt_key(&host, &memberships_at(7));
         let new_node = NewNode::new(NodeId(4), &directory);
-        assert_eq!(new_node.resumable_disk(&first_attempt), None);
+        assert_eq!(new_node.resumable_disk(&first_attempt_key), None);
         let create_result =
-            new_node.create_files(&authority, &config(), &directory, &host, &first_attempt);
+            new_node.create_files(&authority, &config(), &directory, &host, &first_attempt_key);
         let disk = create_result.expect("nothing is in its way");
         let resumable_disk_for =
-            |host, index| new_node.resumable_disk(&attempt_key(host, &members(index)));
+            |host, index| new_node.resumable_disk(&attempt_key(host, &memberships_at(index)));
         assert_eq!(resumable_disk_for(&host, 7), Some(disk));
         assert_eq!(
             resumable_disk_for(&other_host, 7),
@@ -444,10 +451,10 @@ mod tests {
             { "node": 3, "disk": "07", "address": "10.0.0.3:1" },
             { "node": 4, "disk": "08", "address": "10.0.0.4:1" },
         ] } });
-        let members = [newest_membership([&status]).expect("it has members")];
+        let memberships = [newest_membership([&status]).expect("it has members")];
         let node_at = |host: &str| {
             let host = host.parse().expect("it can be reached");
-            let mut matches = members_at_address(&host, &config, &members);
+            let mut matches = members_at_address(&host, &config, &memberships);
             matches.next().map(|(node, _)| node.0)
         };
         assert_eq!(node_at("10.0.0.1:1"), Some(1));

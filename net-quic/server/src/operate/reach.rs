@@ -22,7 +22,7 @@ const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 /// A refusal when a file cannot be read.
 pub(super) fn client_to(nodes: &Nodes) -> anyhow::Result<Client> {
     match (nodes.reach(), &nodes.service.cluster) {
-        (Some(reach), _) => client(&reach),
+        (Some(reach), _) => client_from_config(&reach),
         (None, Some(directory)) => service_client(directory, &nodes.service.at),
         (None, None) => Err(refusal("pass a node's configuration file with --config")),
     }
@@ -34,12 +34,12 @@ pub(super) fn client_to(nodes: &Nodes) -> anyhow::Result<Client> {
 /// A refusal when a file cannot be read.
 pub(super) fn service_client(directory: &Path, addresses: &[NodeAt]) -> anyhow::Result<Client> {
     // Checked here, in order to name the files that an operator needs.
-    let authority = directory.join("ca.pem");
-    let exists = authority.try_exists().map_err(|error| {
+    let ca_path = directory.join("ca.pem");
+    let ca_exists = ca_path.try_exists().map_err(|error| {
         // The directory belongs to the service's user, and others may lack access.
-        refusal(format!("cannot read {}: {error}", authority.display()))
+        refusal(format!("cannot read {}: {error}", ca_path.display()))
     })?;
-    if !exists {
+    if !ca_exists {
         return Err(refusal(format!(
             "{} holds no cluster: give the directory of the service's `ClusterDir`, or a copy of its ca.pem, \
              operator.pem and operator.key",
@@ -69,12 +69,12 @@ fn hosts_by_id(addresses: &[NodeAt]) -> BTreeMap<NodeId, HostAddress> {
 ///
 /// # Errors
 /// A refusal when a file cannot be read.
-pub(super) fn client(reach: &Reach) -> anyhow::Result<Client> {
+pub(super) fn client_from_config(reach: &Reach) -> anyhow::Result<Client> {
     let config = Config::read(&reach.config)?;
     client_with_hosts(reach, &config, config.hosts())
 }
 
-/// Like [`client`], with other addresses than those in the configuration.
+/// Like [`client_from_config`], with other addresses than those in the configuration.
 ///
 /// # Errors
 /// A refusal when a file cannot be read.
@@ -104,7 +104,7 @@ pub(super) fn select_group(
         Some(requested_group)
             if config
                 .group_ids()
-                .any(|configured| configured == requested_group) =>
+                .any(|configured_group| configured_group == requested_group) =>
         {
             Ok(requested_group)
         }

@@ -51,7 +51,7 @@ pub(crate) fn recover<R: Registry>(flags: &RecoverFlags) -> anyhow::Result<u8> {
     } else {
         R::each(&mut visitor);
     }
-    let (name, create_result) = visitor.result.ok_or_else(|| {
+    let (algorithm, create_result) = visitor.result.ok_or_else(|| {
         refusal("these directories do not belong to Paxos or to any known protocol with a replicated log")
     })?;
     if let Err(error) = &create_result
@@ -60,7 +60,7 @@ pub(crate) fn recover<R: Registry>(flags: &RecoverFlags) -> anyhow::Result<u8> {
         return Ok(INTERRUPTED);
     }
     if let (Some((cluster, groups)), Some(destination)) = (create_result?, &flags.into) {
-        layout::finish_with_groups(&cluster, destination, (name, &groups), &flags.at)?;
+        layout::finish_with_groups(&cluster, destination, (algorithm, &groups), &flags.at)?;
     }
     Ok(DONE)
 }
@@ -206,7 +206,7 @@ pub(super) fn unreadable_directory_error(error: RecoveryError) -> anyhow::Error 
 struct SurvivorScan {
     survivors: Vec<Survivor>,
     /// One line for each corrupt directory.
-    damage: Vec<String>,
+    damage_lines: Vec<String>,
     /// The newest intact snapshot of each corrupt directory that has one.
     snapshots: Vec<Backup>,
 }
@@ -220,7 +220,7 @@ fn scan_survivors<A: Runnable>(
     let mut scan = SurvivorScan::default();
     for dir in dirs {
         let display_path = dir.display();
-        let line = match Survivor::read::<A>(dir) {
+        let damage_line = match Survivor::read::<A>(dir) {
             Ok(survivor) => {
                 scan.survivors.push(survivor);
                 continue;
@@ -244,7 +244,7 @@ fn scan_survivors<A: Runnable>(
             }
             Err(error) => return Err(error),
         };
-        scan.damage.push(line);
+        scan.damage_lines.push(damage_line);
         let snapshot = Backup::newest_in(&dir.join("snapshots"));
         scan.snapshots.extend(snapshot);
     }
@@ -273,7 +273,7 @@ pub(super) fn is_corruption(error: &OpenError) -> bool {
 /// # Errors
 /// A refusal if no survivor is usable, or the new cluster would have less data than that snapshot.
 fn report_damage(scan: &SurvivorScan, will_create: bool) -> anyhow::Result<()> {
-    for line in &scan.damage {
+    for line in &scan.damage_lines {
         crate::output::showln!("{line}");
     }
     let program = crate::program::name();
@@ -297,7 +297,7 @@ fn report_damage(scan: &SurvivorScan, will_create: bool) -> anyhow::Result<()> {
             crate::output::showln!("{remedy}");
             Ok(())
         }
-        None if best_survivor.is_none() && !scan.damage.is_empty() => Err(refusal(format!(
+        None if best_survivor.is_none() && !scan.damage_lines.is_empty() => Err(refusal(format!(
             "none of these directories has an intact state: create a new cluster from a backup, with `{program} restore`",
         ))),
         None => Ok(()),
@@ -306,19 +306,20 @@ fn report_damage(scan: &SurvivorScan, will_create: bool) -> anyhow::Result<()> {
 
 /// Prints the entries that survive and those that may be lost.
 fn report_survivors(survivors: &[Survivor]) -> anyhow::Result<()> {
-    if let Some(other) = survivors
+    if let Some(foreign_survivor) = survivors
         .iter()
-        .find(|s| s.cluster() != survivors[0].cluster())
+        .find(|survivor| survivor.cluster() != survivors[0].cluster())
     {
-        let dirs = [survivors[0].dir(), other.dir()].map(Path::to_owned);
+        let dirs = [survivors[0].dir(), foreign_survivor.dir()].map(Path::to_owned);
         return Err(refused(RecoveryError::DifferentClusters(dirs)));
     }
-    let best = Survivor::best(survivors).ok_or_else(|| refusal("no data directory was given"))?;
+    let best_survivor =
+        Survivor::best(survivors).ok_or_else(|| refusal("no data directory was given"))?;
     for survivor in survivors {
         crate::output::showln!("{survivor}");
     }
-    crate::output::showln!("best: {}", best.dir().display());
-    let (last_index, commit_index) = (best.last(), best.committed());
+    crate::output::showln!("best: {}", best_survivor.dir().display());
+    let (last_index, commit_index) = (best_survivor.last(), best_survivor.committed());
     crate::output::showln!("kept: entries 1 to {last_index}, with the clients' sessions");
     if commit_index < last_index {
         crate::output::showln!(
@@ -328,7 +329,7 @@ fn report_survivors(survivors: &[Survivor]) -> anyhow::Result<()> {
     crate::output::showln!(
         "LOST: every entry after {}. The nodes that are missing may have acknowledged some without this one, and \
          nothing here can tell how many",
-        best.last()
+        best_survivor.last()
     );
     let directories = survivors.iter();
     let directories = directories.map(|survivor| (survivor.node(), survivor.is_damaged()));
@@ -366,15 +367,15 @@ mod tests {
     /// A directory that `--rejoin` moved aside lacks later votes, and must not be started.
     #[test]
     fn two_directories_of_one_node_are_no_majority() {
-        let advice = |directories: &[(u16, bool)]| {
+        let advice_for = |directories: &[(u16, bool)]| {
             let directories = directories.iter();
             restart_advice(directories.map(|(node, is_damaged)| (NodeId(*node), *is_damaged)))
         };
-        assert_eq!(advice(&[(3, false), (3, false)]), None);
-        assert_eq!(advice(&[(1, false), (3, true)]), None);
-        let message = advice(&[(1, false), (3, false), (3, false)]).unwrap_or_default();
+        assert_eq!(advice_for(&[(3, false), (3, false)]), None);
+        assert_eq!(advice_for(&[(1, false), (3, true)]), None);
+        let message = advice_for(&[(1, false), (3, false), (3, false)]).unwrap_or_default();
         assert!(message.starts_with("if these 2 nodes"), "{message}");
-        let message = advice(&[(1, false), (2, true), (3, false)]).unwrap_or_default();
+        let message = advice_for(&[(1, false), (2, true), (3, false)]).unwrap_or_default();
         assert!(message.starts_with("if the undamaged 2 nodes"), "{message}");
     }
 
@@ -382,17 +383,17 @@ mod tests {
     /// quorum is lost.
     #[test]
     fn errors_never_advise_formatting_or_rejoining() {
-        let message = |error: OpenError| unreadable_directory_error(error.into()).to_string();
+        let message_for = |error: OpenError| unreadable_directory_error(error.into()).to_string();
         let empty_dir = tempfile::tempdir().expect("a temporary directory");
         let dir = empty_dir.path().join("missing");
-        let typo_message = message(OpenError::NotFormatted { dir });
+        let typo_message = message_for(OpenError::NotFormatted { dir });
         assert!(
             typo_message.starts_with("there is no directory"),
             "{typo_message}"
         );
         let dir = empty_dir.path().to_owned();
-        assert!(message(OpenError::NotFormatted { dir }).ends_with("holds no log"));
-        let missing_segment_message = message(OpenError::MissingSegment {
+        assert!(message_for(OpenError::NotFormatted { dir }).ends_with("holds no log"));
+        let missing_segment_message = message_for(OpenError::MissingSegment {
             file: "1.wal".into(),
             why: "it was sealed",
         });

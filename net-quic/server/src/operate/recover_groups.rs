@@ -27,9 +27,9 @@ pub(super) fn has_groups(dir: &Path) -> bool {
 pub(super) struct HostScan {
     pub(super) hosts: Vec<HostSurvivor>,
     /// One line for each defect.
-    damage: Vec<String>,
+    damage_lines: Vec<String>,
     /// The setting `groups` of `consensus-node node`. A service's directories have none.
-    configured_groups: Option<u32>,
+    configured_group_count: Option<u32>,
 }
 
 /// Reads the directories as protocol `A`.
@@ -38,22 +38,25 @@ pub(super) fn scan_hosts<A: Runnable>(dirs: &[PathBuf]) -> Result<HostScan, Reco
     for dir in dirs {
         let display_path = dir.display();
         match read_group_count(dir) {
-            Ok(group_count) => scan.configured_groups = scan.configured_groups.max(group_count),
-            Err(error) => scan.damage.push(one_line(&error)),
+            Ok(group_count) => {
+                scan.configured_group_count = scan.configured_group_count.max(group_count)
+            }
+            Err(error) => scan.damage_lines.push(one_line(&error)),
         }
         match HostSurvivor::read_damaged::<A>(dir) {
             Ok(host) => {
-                let line = |reason: &String| {
+                let describe_damage = |reason: &String| {
                     format!("{display_path} counts only where it is intact: {reason}")
                 };
-                scan.damage.extend(host.damage().iter().map(line));
+                scan.damage_lines
+                    .extend(host.damage().iter().map(describe_damage));
                 scan.hosts.push(host);
             }
             Err(RecoveryError::Log(error)) if is_corruption(&error) => {
                 let reason = one_line(&error.into());
                 let line =
                     format!("left out: {display_path}, because its log is damaged: {reason}");
-                scan.damage.push(line);
+                scan.damage_lines.push(line);
             }
             Err(error) => return Err(error),
         }
@@ -68,14 +71,14 @@ impl HostScan {
     /// # Errors
     /// A refusal if some group has no survivor.
     pub(super) fn report(&self) -> anyhow::Result<Vec<GroupId>> {
-        for line in &self.damage {
+        for line in &self.damage_lines {
             // Rejoining is impossible without a quorum.
             showln!("{}", filter_rejoin_advice(line.clone(), false));
         }
         let best_survivors = HostSurvivor::best(&self.hosts).map_err(refused)?;
         let groups: Vec<_> = best_survivors.iter().map(Survivor::group).collect();
         // With fewer groups, keys would be looked for in the wrong ones.
-        let mut configured_groups = self.configured_groups.into_iter().flat_map(group_ids);
+        let mut configured_groups = self.configured_group_count.into_iter().flat_map(group_ids);
         if let Some(missing_group) =
             configured_groups.find(|group| groups.binary_search(group).is_err())
         {
@@ -88,12 +91,12 @@ impl HostScan {
             "kept: {} groups, each up to its last entry held, with the clients' sessions",
             groups.len()
         );
-        let unknown_groups = match self.configured_groups {
+        let unknown_groups_clause = match self.configured_group_count {
             Some(_) => "",
             None => ", and every group that is not listed above",
         };
         showln!(
-            "LOST: every later entry{unknown_groups}. The nodes that are missing may have \
+            "LOST: every later entry{unknown_groups_clause}. The nodes that are missing may have \
              acknowledged some without these, and nothing here can tell how many"
         );
         let hosts = self.hosts.iter();

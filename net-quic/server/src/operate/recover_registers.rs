@@ -19,11 +19,11 @@ pub(super) fn recover(
     for warning in survivors.warnings() {
         showln!("{}", filter_rejoin_advice(warning.clone(), false));
     }
-    let quorum = survivors
+    let quorum_size = survivors
         .quorum()
         .map_or("unknown".to_owned(), |size| size.to_string());
     showln!(
-        "intact nodes: {}; phase 1 quorum: {quorum}",
+        "intact nodes: {}; phase 1 quorum: {quorum_size}",
         survivors.intact()
     );
     showln!(

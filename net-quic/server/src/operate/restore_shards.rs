@@ -11,7 +11,7 @@ use net_quic::backup::ShardBackup;
 /// # Errors
 /// A refusal if the backup was not restored completely.
 pub(super) fn restore(backup: &ShardBackup, nodes: &Nodes) -> anyhow::Result<u8> {
-    let status = reach::run_stoppable(async {
+    let exit_status = reach::run_stoppable(async {
         let client = reach::client_to(nodes)?;
         // Show progress only after the first keys, so that a rejected restore prints a single line.
         let mut progress = None;
@@ -36,11 +36,11 @@ pub(super) fn restore(backup: &ShardBackup, nodes: &Nodes) -> anyhow::Result<u8>
         );
         Ok(DONE)
     })?;
-    if status == INTERRUPTED {
+    if exit_status == INTERRUPTED {
         crate::output::eshowln!(
             "problem: the store may hold a part of the backup, and must not be used: restore \
              again, into another cluster if that is rejected"
         );
     }
-    Ok(status)
+    Ok(exit_status)
 }

@@ -43,10 +43,10 @@ pub(crate) fn check_kv<R: Registry>(flags: &KvFlags) -> anyhow::Result<()> {
 
 pub(crate) fn check_members<R: Registry>(flags: &MembersFlags) -> anyhow::Result<()> {
     // `--move` explains how to change the address of a fixed member.
-    let (Some(file), None) = (&flags.nodes.config, &flags.what.moved) else {
+    let (Some(config_path), None) = (&flags.nodes.config, &flags.what.moved) else {
         return Ok(());
     };
-    let config = Config::read(file)?;
+    let config = Config::read(config_path)?;
     let algorithm = &config.algorithm;
     match config.shards {
         Some(_) if flags.what.add.is_some() => Err(refusal(

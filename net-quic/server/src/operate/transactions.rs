@@ -52,11 +52,11 @@ async fn check_algorithm<R: Registry>(client: &Client, node: NodeId) -> Result<(
 async fn list_in_doubt<R: Registry>(client: &Client) -> BTreeMap<NodeId, InDoubtListing> {
     let mut requests = JoinSet::new();
     for node in client.nodes() {
-        let transactions = client.transactions(node).with_timeout(REQUEST_TIMEOUT);
+        let transaction_client = client.transactions(node).with_timeout(REQUEST_TIMEOUT);
         let client = client.clone();
         requests.spawn(async move {
             match check_algorithm::<R>(&client, node).await {
-                Ok(()) => (node, transactions.in_doubt(node).await),
+                Ok(()) => (node, transaction_client.in_doubt(node).await),
                 Err(error) => (node, Err(error)),
             }
         });
@@ -127,11 +127,11 @@ fn describe_deciders(deciders: &[NodeId]) -> String {
 
 /// The nodes that can resolve a transaction. `None` if the participant does not list it.
 async fn fetch_deciders(
-    transactions: &Transactions,
+    transaction_client: &Transactions,
     node: NodeId,
     transaction: Transaction,
 ) -> Result<Option<Vec<NodeId>>, CallError> {
-    let in_doubt = transactions.in_doubt(node).await?;
+    let in_doubt = transaction_client.in_doubt(node).await?;
     let entry = in_doubt.into_iter().find(|(id, _)| *id == transaction);
     Ok(entry.map(|(_, deciders)| deciders))
 }
@@ -146,9 +146,9 @@ async fn settle(
         transaction,
         outcome,
     } = *settlement;
-    let transactions = client.transactions(transaction.coordinator);
-    let transactions = transactions.with_timeout(REQUEST_TIMEOUT);
-    let known_deciders = fetch_deciders(&transactions, node, transaction).await;
+    let transaction_client = client.transactions(transaction.coordinator);
+    let transaction_client = transaction_client.with_timeout(REQUEST_TIMEOUT);
+    let known_deciders = fetch_deciders(&transaction_client, node, transaction).await;
     // Check first, because the node would accept the decision and silently ignore it.
     let Some(awaited_nodes) = known_deciders.map_err(refused)? else {
         return Err(refusal(format!(
@@ -158,16 +158,16 @@ async fn settle(
     };
     // Ask the coordinator: it may be reachable from here although the participant is cut off from
     // it.
-    let response = transactions.outcome(transaction).await;
+    let response = transaction_client.outcome(transaction).await;
     if let Some(reason) =
         reason_not_to_settle(settlement, &response, &awaited_nodes, is_coordinator_lost)
     {
         return Err(refusal(reason));
     }
-    let result = transactions.settle(node, transaction, outcome).await;
+    let result = transaction_client.settle(node, transaction, outcome).await;
     result.map_err(refused)?;
     // Three-phase commit accepts the decision but ignores it.
-    if let Ok(Some(deciders)) = fetch_deciders(&transactions, node, transaction).await
+    if let Ok(Some(deciders)) = fetch_deciders(&transaction_client, node, transaction).await
         && !deciders.is_empty()
     {
         return Err(refusal(format!(
@@ -204,13 +204,13 @@ fn reason_not_to_settle(
 }
 
 fn conflicting_outcome_message(transaction: Transaction, decision: Outcome) -> String {
-    let (decision, command) = match decision {
+    let (decision, settle_argument) = match decision {
         Outcome::Commit => ("committed", "commit"),
         Outcome::Abort => ("aborted", "abort"),
     };
     format!(
         "{} has {decision} {transaction}, which binds every participant: to settle it, write \
-         --settle {transaction}={command}",
+         --settle {transaction}={settle_argument}",
         display_name(transaction.coordinator)
     )
 }
@@ -233,12 +233,12 @@ fn unknown_outcome_message(transaction: Transaction, error: &CallError) -> Strin
         CallError::Timeout => format!("{} has not decided it yet", display_name(coordinator)),
         error => error.to_string(),
     };
-    let (nodes_to_start, address) = match coordinator {
+    let (nodes_to_start, address_phrase) = match coordinator {
         HOSTED => ("nodes until a majority runs".to_owned(), "their addresses"),
         node => (display_name(node), "its address"),
     };
     format!(
-        "{transaction} may end differently ({reason}): start {nodes_to_start}, or correct {address} in --at, and wait. Only if the \
+        "{transaction} may end differently ({reason}): start {nodes_to_start}, or correct {address_phrase} in --at, and wait. Only if the \
          coordinator is permanently lost, compare the databases, and add --coordinator-lost"
     )
 }
@@ -255,16 +255,19 @@ mod tests {
             boot: Boot(1),
             sequence: 7,
         };
-        let exit_status = |first: InDoubtListing, second: InDoubtListing| {
-            let listings = [(NodeId(2), first), (NodeId(3), second)];
+        let exit_status = |node_2_listing: InDoubtListing, node_3_listing: InDoubtListing| {
+            let listings = [(NodeId(2), node_2_listing), (NodeId(3), node_3_listing)];
             show_listings(&BTreeMap::from(listings), false).ok()
         };
-        let empty = || Ok(Vec::new());
+        let empty_listing = || Ok(Vec::new());
         let waits_for = |deciders: &[NodeId]| Ok(vec![(transaction, deciders.to_vec())]);
-        assert_eq!(exit_status(empty(), waits_for(&[NodeId(1)])), Some(DONE));
-        assert_eq!(exit_status(empty(), waits_for(&[])), Some(FAILED));
+        assert_eq!(
+            exit_status(empty_listing(), waits_for(&[NodeId(1)])),
+            Some(DONE)
+        );
+        assert_eq!(exit_status(empty_listing(), waits_for(&[])), Some(FAILED));
         let timed_out = || Err(CallError::Timeout);
-        assert_eq!(exit_status(empty(), timed_out()), Some(FAILED));
+        assert_eq!(exit_status(empty_listing(), timed_out()), Some(FAILED));
         assert_eq!(exit_status(timed_out(), timed_out()), None);
     }
 

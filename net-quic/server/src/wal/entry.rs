@@ -41,7 +41,7 @@ pub(super) fn run<R: Registry>(dir: &Path, group: Option<u32>, index: u64) -> an
         records: read_records(&locations).map_err(refused)?,
         index: Index(index),
         result: None,
-        is_log: false,
+        is_replicated_log: false,
     };
     R::each(&mut search);
     let dir = dir.display();
@@ -50,7 +50,7 @@ pub(super) fn run<R: Registry>(dir: &Path, group: Option<u32>, index: u64) -> an
             crate::output::show!("{text}");
             Ok(DONE)
         }
-        None if !search.is_log => Err(refusal(format!(
+        None if !search.is_replicated_log => Err(refusal(format!(
             "{dir} is not the replicated log of a known algorithm"
         ))),
         None => Err(refusal(format!(
@@ -85,18 +85,18 @@ fn select_group(
 
 /// The bytes of every record, in order.
 fn read_records(locations: &[RecordPlace]) -> std::io::Result<Vec<bytes::Bytes>> {
-    let mut files = BTreeMap::new();
+    let mut file_contents = BTreeMap::new();
     let mut records = Vec::new();
     for location in locations {
-        if !files.contains_key(&location.file) {
+        if !file_contents.contains_key(&location.file) {
             let contents = bytes::Bytes::from(fs::read(&location.file)?);
-            files.insert(location.file.clone(), contents);
+            file_contents.insert(location.file.clone(), contents);
         }
-        let (from, to) = (
+        let (start_offset, end_offset) = (
             location.offset as usize,
             (location.offset + location.bytes) as usize,
         );
-        records.push(files[&location.file].slice(from..to));
+        records.push(file_contents[&location.file].slice(start_offset..end_offset));
     }
     Ok(records)
 }
@@ -108,20 +108,20 @@ struct EntrySearch {
     records: Vec<bytes::Bytes>,
     index: Index,
     result: Option<String>,
-    is_log: bool,
+    is_replicated_log: bool,
 }
 
 impl Visitor for EntrySearch {
     fn visit<A: Runnable>(&mut self) {
         let is_selected = self.protocol.as_ref().is_none_or(|name| name == A::NAME);
-        if self.is_log || !is_selected || A::CONTRACT != Contract::ReplicatedLog {
+        if self.is_replicated_log || !is_selected || A::CONTRACT != Contract::ReplicatedLog {
             return;
         }
         let records = self.records.iter().cloned().map(A::Record::decode);
         let Ok(records) = records.collect::<Result<Vec<_>, _>>() else {
             return;
         };
-        self.is_log = true;
+        self.is_replicated_log = true;
         if A::NAME == raft::Raft::NAME {
             let records = self.records.iter().cloned().map(raft::Record::decode);
             let records: Vec<_> = records.filter_map(Result::ok).collect();
@@ -129,9 +129,10 @@ impl Visitor for EntrySearch {
             self.result = run.and_then(|run| format_entry(run, self.index));
             return;
         }
-        let mut newest_first = records.iter().rev().filter_map(<A as Algorithm>::entries);
+        let mut runs_newest_first = records.iter().rev().filter_map(<A as Algorithm>::entries);
         // Slots are independent, so the newest record for the slot wins.
-        let run = newest_first.find(|run| run.first() <= self.index && run.last() >= self.index);
+        let run =
+            runs_newest_first.find(|run| run.first() <= self.index && run.last() >= self.index);
         self.result = run.and_then(|run| format_entry(run, self.index));
     }
 }
@@ -140,8 +141,9 @@ impl Visitor for EntrySearch {
 fn find_raft_run(records: &[raft::Record], index: Index) -> Option<&Run> {
     // Each run with its last index that has not been overwritten.
     let mut log: Vec<(&Run, Index)> = Vec::new();
-    let mut base = Index::ZERO;
-    let contains = |(run, last): &&(&Run, Index), index| run.first() <= index && *last >= index;
+    let mut snapshot_index = Index::ZERO;
+    let contains =
+        |(run, last_index): &&(&Run, Index), index| run.first() <= index && *last_index >= index;
     for record in records {
         match record {
             // An append truncates the log at its first index, even if the old log was longer.
@@ -152,19 +154,23 @@ fn find_raft_run(records: &[raft::Record], index: Index) -> Option<&Run> {
                 {}
                 // A gap before the run must be covered by a snapshot.
                 let previous_index = run.first().previous();
-                if previous_index > log.last().map_or(base, |(_, last)| *last) {
-                    base = previous_index;
+                if previous_index
+                    > log
+                        .last()
+                        .map_or(snapshot_index, |(_, last_index)| *last_index)
+                {
+                    snapshot_index = previous_index;
                 }
-                if let Some((_, last)) = log.last_mut() {
-                    *last = (*last).min(run.first().previous());
+                if let Some((_, last_index)) = log.last_mut() {
+                    *last_index = (*last_index).min(run.first().previous());
                 }
                 log.push((run, run.last()));
             }
             // A leader's snapshot replaces a log that conflicts with it or ends before it.
-            raft::Record::Snapshot { manifest } if manifest.index > base => {
-                base = manifest.index;
-                let run_at_base = log.iter().find(|run| contains(run, base));
-                if run_at_base.is_none_or(|(run, _)| run.epoch() != manifest.epoch) {
+            raft::Record::Snapshot { manifest } if manifest.index > snapshot_index => {
+                snapshot_index = manifest.index;
+                let run_at_snapshot = log.iter().find(|run| contains(run, snapshot_index));
+                if run_at_snapshot.is_none_or(|(run, _)| run.epoch() != manifest.epoch) {
                     log.clear();
                 }
             }
@@ -187,9 +193,9 @@ fn format_entry(run: &Run, index: Index) -> Option<String> {
     let Some((client, sequence, body)) = command else {
         return Some(text + "no command that a client can send\n");
     };
-    let length = body.len();
-    let _ = writeln!(text, "client {client}  call {sequence}  {length} bytes");
-    for (row, bytes) in body[..length.min(MAX_SHOWN_BYTES)].chunks(16).enumerate() {
+    let body_len = body.len();
+    let _ = writeln!(text, "client {client}  call {sequence}  {body_len} bytes");
+    for (row, bytes) in body[..body_len.min(MAX_SHOWN_BYTES)].chunks(16).enumerate() {
         let hex: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let printable = |byte: &u8| match byte {
             b' '..=b'~' => char::from(*byte),
@@ -198,8 +204,8 @@ fn format_entry(run: &Run, index: Index) -> Option<String> {
         let ascii: String = bytes.iter().map(printable).collect();
         let _ = writeln!(text, "{:08x}  {:47}  {ascii}", row * 16, hex.join(" "));
     }
-    if length > MAX_SHOWN_BYTES {
-        let _ = writeln!(text, "… and {} bytes more", length - MAX_SHOWN_BYTES);
+    if body_len > MAX_SHOWN_BYTES {
+        let _ = writeln!(text, "… and {} bytes more", body_len - MAX_SHOWN_BYTES);
     }
     Some(text)
 }

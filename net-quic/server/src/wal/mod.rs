@@ -27,7 +27,7 @@ pub(crate) fn run<R: Registry>(flags: &WalFlags) -> anyhow::Result<u8> {
         Some(problem) => {
             // A log that is in use is not corrupt. Any other problem fails the verification, even a
             // segment that only a newer release can read.
-            let status = match problem {
+            let exit_status = match problem {
                 OpenError::Locked { .. } => DONE,
                 _ => FAILED,
             };
@@ -39,7 +39,7 @@ pub(crate) fn run<R: Registry>(flags: &WalFlags) -> anyhow::Result<u8> {
             let can_rejoin = !algorithm.is_some_and(|name| has_fixed_members::<R>(&name));
             let problem = filter_rejoin_advice(one_line(&problem.into()), can_rejoin);
             crate::output::eshowln!("problem: {problem}");
-            status
+            exit_status
         }
     })
 }
@@ -69,10 +69,10 @@ fn format_log(inspection: &Inspection) -> String {
     for segment in &inspection.segments {
         text.push_str(&format_segment(segment));
     }
-    if let Some(torn) = &inspection.torn {
+    if let Some(torn_tail) = &inspection.torn {
         let _ = writeln!(
             text,
-            "torn tail: {torn:?}; nothing in it was acknowledged, opening the log cuts it"
+            "torn tail: {torn_tail:?}; nothing in it was acknowledged, opening the log cuts it"
         );
     }
     if inspection.problem.is_none() {

@@ -46,8 +46,8 @@ pub(super) fn encode_table_and_trailer(table: &Table) -> Vec<u8> {
         bytes.extend(group.0.to_le_bytes());
         bytes.extend(section.end.to_le_bytes());
     }
-    let count = u32::try_from(table.len()).expect("the group IDs are distinct");
-    bytes.extend(count.to_le_bytes());
+    let row_count = u32::try_from(table.len()).expect("the group IDs are distinct");
+    bytes.extend(row_count.to_le_bytes());
     bytes.extend(checksum(&encode_header(), &bytes));
     bytes
 }
@@ -59,20 +59,20 @@ pub(super) fn read_table(handle: &File, file: &Path) -> Result<Table, SnapshotEr
         offset,
         what: description,
     };
-    let read = |section: Range<u64>| {
+    let read_section = |section: Range<u64>| {
         let mut bytes = vec![0; (section.end - section.start) as usize];
         let read_result = handle.read_exact_at(&mut bytes, section.start);
         read_result.map(|()| bytes).map_err(io_error("read", file))
     };
-    let length = handle.metadata().map_err(io_error("read", file))?.len();
-    if length < HEADER_BYTES + TRAILER_BYTES {
-        return Err(damage_error(length, "it ends early"));
+    let file_len = handle.metadata().map_err(io_error("read", file))?.len();
+    if file_len < HEADER_BYTES + TRAILER_BYTES {
+        return Err(damage_error(file_len, "it ends early"));
     }
-    let (header, trailer_offset) = (read(0..HEADER_BYTES)?, length - TRAILER_BYTES);
+    let (header, trailer_offset) = (read_section(0..HEADER_BYTES)?, file_len - TRAILER_BYTES);
     if header[..8] != MAGIC {
         return Err(damage_error(0, "it does not begin like a backup of groups"));
     }
-    let trailer = read(trailer_offset..length)?;
+    let trailer = read_section(trailer_offset..file_len)?;
     let table_error = || damage_error(trailer_offset, "its list of groups is missing or corrupt");
     let table_bytes = u64::from(u32::from_le_bytes(prefix_array(&trailer))) * ROW_BYTES;
     // Check before allocating, because in a truncated file the count is arbitrary data. The last
@@ -81,11 +81,11 @@ pub(super) fn read_table(handle: &File, file: &Path) -> Result<Table, SnapshotEr
     let table_offset =
         table_offset.filter(|position| (HEADER_BYTES..trailer_offset).contains(position));
     let table_offset = table_offset.ok_or_else(table_error)?;
-    if read(trailer_offset - 8..trailer_offset)? != table_offset.to_le_bytes() {
+    if read_section(trailer_offset - 8..trailer_offset)? != table_offset.to_le_bytes() {
         return Err(table_error());
     }
-    let rows = read(table_offset..trailer_offset + 4)?;
-    if checksum(&header, &rows) != trailer[4..] {
+    let rows_and_count = read_section(table_offset..trailer_offset + 4)?;
+    if checksum(&header, &rows_and_count) != trailer[4..] {
         return Err(table_error());
     }
     // Checked after the checksum, so that corruption is not reported as a newer format.
@@ -99,12 +99,13 @@ pub(super) fn read_table(handle: &File, file: &Path) -> Result<Table, SnapshotEr
         });
     }
     let mut table = Table::new();
-    for row in rows.as_chunks::<{ ROW_BYTES as usize }>().0 {
+    for row in rows_and_count.as_chunks::<{ ROW_BYTES as usize }>().0 {
         let group = GroupId(u32::from_le_bytes(prefix_array(row)));
-        let previous = table.last();
-        let start = previous.map_or(HEADER_BYTES, |(_, section)| section.end);
+        let previous_row = table.last();
+        let start = previous_row.map_or(HEADER_BYTES, |(_, section)| section.end);
         let end = u64::from_le_bytes(prefix_array(&row[4..]));
-        if end <= start || previous.is_some_and(|(previous, _)| *previous >= group) {
+        if end <= start || previous_row.is_some_and(|(previous_group, _)| *previous_group >= group)
+        {
             return Err(table_error());
         }
         table.push((group, start..end));

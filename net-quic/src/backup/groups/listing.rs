@@ -27,7 +27,7 @@ impl Listing {
         let status: Value = serde_json::from_str(status).ok()?;
         if let Some(groups) = status["groups"].as_array() {
             let group_id_of =
-                |hosted: &Value| hosted["group"].as_u64()?.try_into().ok().map(GroupId);
+                |hosted_group: &Value| hosted_group["group"].as_u64()?.try_into().ok().map(GroupId);
             let groups: Option<_> = groups.iter().map(group_id_of).collect();
             return groups.map(Self::Groups);
         }
@@ -94,12 +94,12 @@ impl Client {
         let mut listings = Listings::new();
         loop {
             // A response may tell the client about further nodes.
-            let is_new = |node: &NodeId| {
+            let is_unqueried = |node: &NodeId| {
                 listings
                     .iter()
                     .all(|(queried_node, _)| queried_node != node)
             };
-            let nodes: Vec<_> = self.nodes().filter(is_new).collect();
+            let nodes: Vec<_> = self.nodes().filter(is_unqueried).collect();
             if !nodes.is_empty() {
                 let fetch_listing = async |node| (node, self.fetch_listing(node).await);
                 listings.extend(join_all(nodes.into_iter().map(fetch_listing)).await);
@@ -139,13 +139,16 @@ mod tests {
 
     #[test]
     fn a_status_that_may_hide_groups_is_not_a_list() {
-        let groups =
+        let listing_of =
             |ids: &[u32]| Some(Listing::Groups(ids.iter().copied().map(GroupId).collect()));
         let host_status = r#"{ "groups": [{ "group": 0 }, { "group": 9, "state": "stopped" }] }"#;
-        assert_eq!(Listing::from_status(host_status), groups(&[0, 9]));
-        assert_eq!(Listing::from_status(r#"{ "settings": {} }"#), groups(&[0]));
-        let old_release = Listing::from_status(r#"{ "version": "0.1.1" }"#);
-        assert_eq!(old_release, Some(Listing::GroupZeroOrMore));
+        assert_eq!(Listing::from_status(host_status), listing_of(&[0, 9]));
+        assert_eq!(
+            Listing::from_status(r#"{ "settings": {} }"#),
+            listing_of(&[0])
+        );
+        let old_release_listing = Listing::from_status(r#"{ "version": "0.1.1" }"#);
+        assert_eq!(old_release_listing, Some(Listing::GroupZeroOrMore));
         for invalid_status in ["", r#"{ "groups": [{ "group": 1 }, {}] }"#] {
             assert_eq!(
                 Listing::from_status(invalid_status),

@@ -118,18 +118,22 @@ impl Client {
         progress(BackupProgress::ListingGroups);
         let group_ids = self.all_groups(options, &unresponsive_nodes).await?;
         let mut start_offset = target.write(format::encode_header().into()).await?;
-        let (mut table, mut groups, total) = (Vec::new(), BTreeMap::new(), group_ids.len());
-        for (done, group) in group_ids.into_iter().enumerate() {
-            progress(BackupProgress::Group { group, done, total });
+        let (mut table, mut groups, group_count) = (Vec::new(), BTreeMap::new(), group_ids.len());
+        for (copied_count, group) in group_ids.into_iter().enumerate() {
+            progress(BackupProgress::Group {
+                group,
+                done: copied_count,
+                total: group_count,
+            });
             let client = self.group(group);
-            let copy = client.copy_group(
+            let copy_future = client.copy_group(
                 &target,
                 start_offset,
                 options,
                 progress,
                 &unresponsive_nodes,
             );
-            let (backup, end_offset) = copy.await.map_err(|error| BackupError::Group {
+            let (backup, end_offset) = copy_future.await.map_err(|error| BackupError::Group {
                 group,
                 source: Box::new(error),
             })?;
@@ -137,11 +141,11 @@ impl Client {
             groups.insert(group, backup);
             start_offset = end_offset;
         }
-        let publish = target.run_blocking(move |target| {
+        let publish_future = target.run_blocking(move |target| {
             target.write(&format::encode_table_and_trailer(&table))?;
             target.read_back(|handle, temp_path| format::read_table(&handle, temp_path))?;
             target.publish()
         });
-        Ok(GroupsBackup::new(&publish.await?, groups))
+        Ok(GroupsBackup::new(&publish_future.await?, groups))
     }
 }

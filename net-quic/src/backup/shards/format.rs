@@ -61,9 +61,9 @@ impl Writer {
         let length = u32::try_from(body.len()).expect("a page fits into one response");
         let mut frame = [&length.to_le_bytes(), body].concat();
         self.0.update(&frame);
-        let check = checksum(&self.0);
-        self.0.update(&check);
-        frame.extend(check);
+        let frame_checksum = checksum(&self.0);
+        self.0.update(&frame_checksum);
+        frame.extend(frame_checksum);
         frame
     }
 }
@@ -163,16 +163,16 @@ impl Reader {
         })))
     }
 
-    fn read_bytes(&mut self, count: usize) -> Result<Vec<u8>, SnapshotError> {
+    fn read_bytes(&mut self, byte_count: usize) -> Result<Vec<u8>, SnapshotError> {
         // Check before allocating: the length may be corrupt.
-        if count as u64 > self.length - self.offset {
+        if byte_count as u64 > self.length - self.offset {
             return Err(self.damage_error(self.offset, "it ends early"));
         }
-        let mut bytes = vec![0; count];
+        let mut bytes = vec![0; byte_count];
         let read_result = self.file.read_exact_at(&mut bytes, self.offset);
         read_result.map_err(io_error("read", &self.path))?;
         self.digest.update(&bytes);
-        self.offset += count as u64;
+        self.offset += byte_count as u64;
         Ok(bytes)
     }
 }

@@ -101,12 +101,14 @@ impl ShardBackup {
 
     /// The source cluster's number of shards. The backup can be restored into any number.
     #[must_use]
+    #[doc(alias = "shard_count")]
     pub const fn shards(&self) -> u32 {
         self.shards
     }
 
     /// How many keys have a value.
     #[must_use]
+    #[doc(alias = "key_count")]
     pub const fn keys(&self) -> u64 {
         self.keys
     }
@@ -131,7 +133,7 @@ pub(super) fn has_shards(status: &serde_json::Value) -> bool {
 struct CutReader<'a> {
     client: &'a Client,
     cut: Transaction,
-    shards: u32,
+    shard_count: u32,
     /// The shards that may have more keys, each with the last key it returned.
     remaining_shards: VecDeque<(NodeId, Option<Bytes>)>,
 }
@@ -139,19 +141,21 @@ struct CutReader<'a> {
 impl<'a> CutReader<'a> {
     async fn begin(client: &'a Client, timeout: Duration) -> Result<Self, BackupError> {
         let time_limit = timeout.min(LEADER_TIMEOUT);
-        let Outcome::Cut { cut, shards } =
-            client.call_shards(&Operation::Cut {}, time_limit).await?
+        let Outcome::Cut {
+            cut,
+            shards: shard_count,
+        } = client.call_shards(&Operation::Cut {}, time_limit).await?
         else {
             return Err(BackupError::NoShards);
         };
-        let remaining_shards = (1..=u16::MAX).take(shards as usize);
+        let remaining_shards = (1..=u16::MAX).take(shard_count as usize);
         let remaining_shards = remaining_shards
             .map(|shard| (NodeId(shard), None))
             .collect();
         Ok(Self {
             client,
             cut,
-            shards,
+            shard_count,
             remaining_shards,
         })
     }
@@ -233,12 +237,12 @@ impl Client {
         self.require_shards().await?;
         let target = retry_lost_cuts(progress, || self.copy_cut(file, options, progress)).await?;
         progress(BackupProgress::Verifying);
-        let publish = target.run_blocking(|target| {
+        let publish_future = target.run_blocking(|target| {
             let backup = target.read_back(ShardBackup::verify_open)?;
             let file = target.publish()?;
             Ok(ShardBackup { file, ..backup })
         });
-        publish.await
+        publish_future.await
     }
 
     async fn copy_cut(
@@ -249,11 +253,11 @@ impl Client {
     ) -> Result<AsyncTarget, BackupError> {
         let target = AsyncTarget::create(file)?;
         let mut cut_reader = CutReader::begin(self, options.patience).await?;
-        let (mut writer, header) = Writer::begin(self.cluster(), cut_reader.shards);
+        let (mut writer, header) = Writer::begin(self.cluster(), cut_reader.shard_count);
         target.write(header.into()).await?;
         // Size the pages so that one round over all shards takes at most a second at any rate
         // limit.
-        let bytes_per_shard = options.bytes_per_second / u64::from(cut_reader.shards.max(1));
+        let bytes_per_shard = options.bytes_per_second / u64::from(cut_reader.shard_count.max(1));
         let (page_bytes, started_at) = (bytes_per_shard.min(PAGE_BYTES) as u32, Instant::now());
         while let Some(page) = cut_reader.next_page(page_bytes, options.patience).await? {
             let written_bytes = target.write(writer.encode_page(&page).into()).await?;
@@ -269,17 +273,17 @@ impl Client {
     /// Checks that the nodes run a sharded store. Another service would misinterpret shard
     /// operations as its own commands.
     async fn require_shards(&self) -> Result<(), BackupError> {
-        let mut error = BackupError::ShardsUnled;
+        let mut last_error = BackupError::ShardsUnled;
         for node in self.nodes() {
             match self.inspect(node, RESPONSE_TIMEOUT).await {
                 Ok(status) if has_shards(&serde_json::from_str(&status).unwrap_or_default()) => {
                     return Ok(());
                 }
                 Ok(_) => return Err(BackupError::NoShards),
-                Err(call_error) => error = call_error.into(),
+                Err(call_error) => last_error = call_error.into(),
             }
         }
-        Err(error)
+        Err(last_error)
     }
 
     /// Sends an operation that is safe to execute twice.

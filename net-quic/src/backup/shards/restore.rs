@@ -30,6 +30,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 pub enum RestoreError {
     /// Nothing was written: the file is unreadable or the store is unreachable.
     #[error("nothing was restored: {0}")]
+    #[doc(alias = "NotStarted")]
     NotBegun(#[from] BackupError),
     /// Nothing was written: the store already has keys.
     #[error(
@@ -77,11 +78,11 @@ impl ShardLoader<'_> {
             for (key, value) in page {
                 let batch = &mut batches[usize::from(shard_of(&key, shard_count).0 - 1)];
                 // 24 bytes allow for the key's lock and the length prefixes.
-                let bytes = 24 + key.len() + value.as_ref().map_or(0, |value| value.len());
-                if batch.bytes + bytes > BATCH_BYTES {
+                let entry_bytes = 24 + key.len() + value.as_ref().map_or(0, |value| value.len());
+                if batch.bytes + entry_bytes > BATCH_BYTES {
                     self.write(std::mem::take(batch)).await?;
                 }
-                batch.bytes += bytes;
+                batch.bytes += entry_bytes;
                 batch.page.push((key, value));
             }
         }
@@ -150,7 +151,7 @@ impl Client {
             let mut cut_reader = CutReader::begin(self, LEADER_TIMEOUT).await?;
             Ok((
                 cut_reader.next_page(0, LEADER_TIMEOUT).await?,
-                cut_reader.shards,
+                cut_reader.shard_count,
             ))
         };
         let (None, shard_count) = retry_lost_cuts(&|_| {}, read_first_page).await? else {
@@ -170,7 +171,10 @@ impl Client {
                 .problem(),
             Err(reason) => reason,
         };
-        let keys = loader.keys_written;
-        Err(RestoreError::Incomplete { keys, reason })
+        let keys_written = loader.keys_written;
+        Err(RestoreError::Incomplete {
+            keys: keys_written,
+            reason,
+        })
     }
 }

@@ -21,11 +21,11 @@ impl Gateway for HungGateway {
     }
 }
 
-/// Starts `count` nodes with IDs from 1, and a client for them.
-fn start_nodes(count: u16) -> (Vec<Endpoint>, Client) {
+/// Starts `node_count` nodes with IDs from 1, and a client for them.
+fn start_nodes(node_count: u16) -> (Vec<Endpoint>, Client) {
     let ca = ClusterCa::generate(CLUSTER).unwrap();
     let bind = |id| bind(id, ca.issue(Role::Node(NodeId(id))).unwrap());
-    let endpoints: Vec<_> = (1..=count).map(bind).collect();
+    let endpoints: Vec<_> = (1..=node_count).map(bind).collect();
     let addresses = endpoints
         .iter()
         .map(|endpoint| endpoint.local_address().unwrap());
@@ -95,7 +95,7 @@ async fn callers_that_give_up_early_do_not_keep_the_client_at_a_silent_node() {
     client.leader.prefer(NodeId(1));
     let callers = async {
         while client.preferred_node() == Some(NodeId(1)) {
-            let abandoned_call = timeout(2 * SILENCE, call_once(&client));
+            let abandoned_call = timeout(2 * SILENCE_PERIOD_MIN, call_once(&client));
             assert!(abandoned_call.await.is_err());
         }
     };

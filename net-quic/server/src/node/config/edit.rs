@@ -61,15 +61,15 @@ fn parse(bytes: &[u8]) -> anyhow::Result<DocumentMut> {
     let text = text::decode(bytes)?;
     // Typographic quotes in comments stay as they are, unless the syntax has some too.
     text.parse().or_else(|_| {
-        let normalized = text::typed(&text);
+        let normalized_text = text::typed(&text);
         let syntax_error = |error: TomlError| {
             anyhow!(describe_toml_error(
                 error.message(),
                 error.span(),
-                &normalized
+                &normalized_text
             ))
         };
-        normalized.parse().map_err(syntax_error)
+        normalized_text.parse().map_err(syntax_error)
     })
 }
 
@@ -104,8 +104,8 @@ fn apply_edits(
             .entry("peer")
             .or_insert(ArrayOfTables::new().into())
         {
-            Item::ArrayOfTables(list) => list.push(peer),
-            Item::Value(Value::Array(list)) => list.push(peer.into_inline_table()),
+            Item::ArrayOfTables(peer_list) => peer_list.push(peer),
+            Item::Value(Value::Array(peer_list)) => peer_list.push(peer.into_inline_table()),
             _ => bail!("`peer` is not a list: write each node as a [[peer]]"),
         }
     }

@@ -132,11 +132,11 @@ impl Config {
         }
         let table: toml::Table = toml::from_str(text).ok()?;
         let listen: HostAddress = table.get("listen")?.as_str()?.parse().ok()?;
-        let name = listen.name()?;
+        let host_name = listen.name()?;
         let peer_addresses = self.others();
-        let remote_peer = peer_addresses.values().find(|other| is_remote(other))?;
+        let remote_peer = peer_addresses.values().find(|address| is_remote(address))?;
         Some(format!(
-            "listen = \"{listen}\": `{name}` is {} here, where {remote_peer} cannot reach it: write \"[::]:{}\"",
+            "listen = \"{listen}\": `{host_name}` is {} here, where {remote_peer} cannot reach it: write \"[::]:{}\"",
             self.listen.ip(),
             self.listen.port()
         ))
@@ -159,13 +159,13 @@ impl Config {
         let paths = paths.map(|(key, path)| (key, path.to_string()));
         let tilde_paths =
             paths.filter(|(_, path)| path.starts_with('~') && !directory.join(path).exists());
-        let problem = |(key, path)| {
+        let describe_problem = |(key, path)| {
             format!(
                 "{key} = \"{path}\": `~` is not expanded: write the full path, or `./{path}` for a \
                  directory of that name"
             )
         };
-        tilde_paths.map(problem).collect()
+        tilde_paths.map(describe_problem).collect()
     }
 
     fn groups_problem(&self) -> Option<String> {
@@ -188,8 +188,8 @@ impl Config {
 
 /// Whether `host` resolves to a non-loopback address. False if it cannot be resolved at the moment.
 fn is_remote(host: &HostAddress) -> bool {
-    let resolved = host.to_string().to_socket_addrs();
-    resolved.is_ok_and(|mut resolved| resolved.any(|address| !address.ip().is_loopback()))
+    let addresses = host.to_string().to_socket_addrs();
+    addresses.is_ok_and(|mut addresses| addresses.any(|address| !address.ip().is_loopback()))
 }
 
 /// A TOML error in one line: its line number and message, without the excerpt of the file.
@@ -226,8 +226,9 @@ fn misplaced_key_hint(message: &str) -> String {
     };
     // Try the key at the top level. If it belongs there, parsing fails for another reason, such as
     // its value.
-    let single_key = toml::Table::from_iter([(key.to_owned(), toml::Value::Array(Vec::new()))]);
-    match single_key.try_into::<Config>() {
+    let single_key_table =
+        toml::Table::from_iter([(key.to_owned(), toml::Value::Array(Vec::new()))]);
+    match single_key_table.try_into::<Config>() {
         Err(error) if unknown_key(error.message()).is_none() => {
             format!(". `{key}` is a top-level setting: write it above `[identity]`")
         }

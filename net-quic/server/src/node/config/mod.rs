@@ -195,6 +195,7 @@ impl Config {
 
     /// The value of `joins` after all groups have readmitted this node, the last one at log index
     /// `index`.
+    #[doc(alias = "joins_after_readmission")]
     pub const fn readmitted(&self, index: Index) -> Joins {
         match self.groups {
             1 => Joins::Again(index.0),
@@ -206,6 +207,7 @@ impl Config {
 
     /// Reports a list of peers with which a joining node cannot start. Not part of the general
     /// validation, because operator commands may still use such a file.
+    #[doc(alias = "join_problem")]
     pub fn cannot_join(&self) -> Option<String> {
         if self.joins == Joins::Founds {
             return None;
@@ -244,14 +246,16 @@ impl Config {
 
     /// The addresses of the nodes in the file. An initial member's address changes only in the
     /// files, so the group's log may still hold an older one.
+    #[doc(alias = "listed_addresses")]
     pub fn listed(&self) -> BTreeMap<NodeId, HostAddress> {
         let peers = self.peers.iter();
-        let hosts = peers.filter_map(|peer| Some((NodeId(peer.node), peer.host().ok()?)));
-        hosts.collect()
+        let addresses = peers.filter_map(|peer| Some((NodeId(peer.node), peer.host().ok()?)));
+        addresses.collect()
     }
 
     /// Reports two nodes with the same address. `members_can_change` is whether the membership can change,
     /// in which case one `[[peer]]` may belong to a removed node.
+    #[doc(alias = "duplicate_address_problem")]
     pub fn shared_address(&self, members_can_change: bool) -> Option<String> {
         let addresses = self.peers.iter().map(|peer| (&peer.address, peer.node));
         let mut addresses: Vec<_> = addresses.collect();
@@ -268,10 +272,11 @@ impl Config {
     }
 
     /// The addresses of the other nodes.
+    #[doc(alias = "peer_addresses")]
     pub fn others(&self) -> BTreeMap<NodeId, HostAddress> {
-        let mut hosts = self.listed();
-        hosts.remove(&NodeId(self.node));
-        hosts
+        let mut addresses = self.listed();
+        addresses.remove(&NodeId(self.node));
+        addresses
     }
 
     /// The addresses of all nodes, including this one if it is known.
@@ -288,6 +293,7 @@ impl Config {
     ///
     /// # Errors
     /// A message if other nodes cannot connect to that address.
+    #[doc(alias = "advertised_address")]
     pub fn announced(&self) -> Result<HostAddress, String> {
         let own_entry = self.peers.iter().find(|peer| peer.node == self.node);
         if let Some(own_entry) = own_entry {
@@ -328,6 +334,7 @@ impl Config {
     }
 
     /// How many nodes there are.
+    #[doc(alias = "node_count")]
     pub fn nodes(&self) -> u16 {
         let peer_count = u16::try_from(self.peers.len()).unwrap_or(u16::MAX);
         self.supervisor
@@ -373,6 +380,7 @@ const fn is_one(groups: &u32) -> bool {
 }
 
 /// Default for the bytes of commands between two snapshots.
+#[doc(alias = "default_snapshot_bytes")]
 pub const fn snapshot_bytes() -> u64 {
     64 << 20
 }

@@ -17,9 +17,9 @@ node = 1
 address = "127.0.0.1:4700"
 "#;
 
-fn read_config(name: &str, text: &str) -> anyhow::Result<Config> {
+fn read_config(file_stem: &str, text: &str) -> anyhow::Result<Config> {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let file = dir.path().join(format!("{name}.toml"));
+    let file = dir.path().join(format!("{file_stem}.toml"));
     fs::write(&file, text).expect("the test directory is writable");
     Config::read(&file)
 }
@@ -37,7 +37,7 @@ fn relative_paths_are_relative_to_the_file() {
 
 #[test]
 fn an_invalid_file_gets_one_line_with_the_problem_and_its_location() {
-    for (name, old_text, new_text, expected) in [
+    for (case_name, old_text, new_text, expected) in [
         (
             "missing",
             "node = 1\nlisten",
@@ -130,8 +130,10 @@ fn an_invalid_file_gets_one_line_with_the_problem_and_its_location() {
         ),
     ] {
         let text = VALID_CONFIG.replacen(old_text, new_text, 1);
-        assert_ne!(text, VALID_CONFIG, "{name}");
-        let error = read_config(name, &text).expect_err(name).to_string();
+        assert_ne!(text, VALID_CONFIG, "{case_name}");
+        let error = read_config(case_name, &text)
+            .expect_err(case_name)
+            .to_string();
         assert!(error.contains(expected), "{error}");
         assert_eq!(error.lines().count(), 1, "{error}");
     }
@@ -193,8 +195,8 @@ fn an_unknown_key_gets_no_advice_to_move_it() {
 fn peers_receive_the_advertised_address_and_not_the_listen_address() {
     let with_wildcard = VALID_CONFIG.replacen("listen = \"127.0.0.1", "listen = \"0.0.0.0", 1);
     let config = read_config("announced", &with_wildcard).expect("it is good");
-    let announced = config.announced().map(|host| host.to_string());
-    assert_eq!(announced.as_deref(), Ok("127.0.0.1:4700"));
+    let announced_address = config.announced().map(|host| host.to_string());
+    assert_eq!(announced_address.as_deref(), Ok("127.0.0.1:4700"));
     let mut single_node = config;
     single_node.peers[0].address = "0.0.0.0:4700".to_owned();
     assert_eq!(
@@ -248,8 +250,8 @@ fn host_names_are_accepted_for_peers_and_listen_addresses() {
     let config = read_config("names", &with_host_name).expect("it is good");
     assert_eq!(config.listen, ([127, 0, 0, 1], 4700).into());
     assert_eq!(config.monitor, Some(([127, 0, 0, 1], 9464).into()));
-    let announced = config.announced().map(|host| host.to_string());
-    assert_eq!(announced.as_deref(), Ok("localhost:4700"));
+    let announced_address = config.announced().map(|host| host.to_string());
+    assert_eq!(announced_address.as_deref(), Ok("localhost:4700"));
 }
 
 /// Regression test: Debian resolves a machine's own name to 127.0.1.1, so the node started but was
@@ -257,7 +259,9 @@ fn host_names_are_accepted_for_peers_and_listen_addresses() {
 #[test]
 fn a_node_does_not_listen_at_a_name_that_other_machines_cannot_reach() {
     let with_host_name = VALID_CONFIG.replacen("127.0.0.1:4700", "localhost:4700", 1);
-    let with_peer = |other| format!("{with_host_name}[[peer]]\nnode = 2\naddress = \"{other}\"\n");
+    let with_peer = |peer_address| {
+        format!("{with_host_name}[[peer]]\nnode = 2\naddress = \"{peer_address}\"\n")
+    };
     read_config("all here", &with_peer("127.0.0.1:4701")).expect("both are on this machine");
     let error = read_config("own name", &with_peer("10.0.0.2:4700")).expect_err("it is elsewhere");
     let error = error.to_string();
@@ -302,9 +306,9 @@ fn keys_are_set_once_and_comments_stay() {
         ];
         set_values(&file, &values).expect("it is ours");
     }
-    let written = fs::read_to_string(&file).expect("it is ours");
+    let written_text = fs::read_to_string(&file).expect("it is ours");
     assert_eq!(
-        written,
+        written_text,
         "disk = \"5\"\nalgorithm = \"raft\" # Ann’s\n# above\njoins = { again = 12 } # beside\n\n[[peer]]\ndisk = \"7\"\n"
     );
 }
@@ -325,8 +329,8 @@ fn new_peers_are_appended() {
     assert_eq!(config.joins, Joins::Again(12));
     assert_eq!(config.peers[1..], peers);
 
-    let (rest, _) = VALID_CONFIG.split_once("[[peer]]").expect("it has one");
-    let text = format!("peer = [{{ node = 1, address = \"127.0.0.1:4700\" }}]{rest}");
+    let (text_before_peers, _) = VALID_CONFIG.split_once("[[peer]]").expect("it has one");
+    let text = format!("peer = [{{ node = 1, address = \"127.0.0.1:4700\" }}]{text_before_peers}");
     fs::write(&file, &text).expect("the test directory is writable");
     Config::read(&file).expect("it is good");
     set_values_and_add_peers(&file, &joins, &peers).expect("an inline list can grow too");
@@ -359,7 +363,7 @@ fn a_key_is_set_however_it_was_written() {
 fn a_key_is_set_beside_values_of_several_lines() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("node.toml");
-    let (rest, _) = VALID_CONFIG.split_once("[[peer]]").expect("it has one");
+    let (text_before_peers, _) = VALID_CONFIG.split_once("[[peer]]").expect("it has one");
     let text = format!(
         r#"peer = [
   {{
@@ -370,20 +374,20 @@ fn a_key_is_set_beside_values_of_several_lines() {
 ]
 joins = {{
   again = 7,
-}}{rest}"#
+}}{text_before_peers}"#
     );
     fs::write(&file, &text).expect("the test directory is writable");
-    let before = Config::read(&file).expect("it is good");
+    let old_config = Config::read(&file).expect("it is good");
     let values = [
         ("disk", "\"5\"".to_owned()),
         ("joins", "{ again = 12 }".to_owned()),
     ];
     set_values(&file, &values).expect("it is ours");
-    let after = Config::read(&file).expect("it is good");
-    assert_eq!(after.peers, before.peers);
-    assert_eq!(after.peers[0].disk, Some(Disk(DiskId(10))));
-    assert_eq!(after.disk, Some(Disk(DiskId(5))));
-    assert_eq!(after.joins, Joins::Again(12));
+    let new_config = Config::read(&file).expect("it is good");
+    assert_eq!(new_config.peers, old_config.peers);
+    assert_eq!(new_config.peers[0].disk, Some(Disk(DiskId(10))));
+    assert_eq!(new_config.disk, Some(Disk(DiskId(5))));
+    assert_eq!(new_config.joins, Joins::Again(12));
 }
 
 /// Text copied from a web page may contain a zero-width space.
@@ -393,8 +397,8 @@ fn invisible_characters_are_skipped_in_addresses_and_disks() {
     let text = format!("disk = \"0a\u{200b}\"{text}");
     let config = read_config("invisible", &text).expect("it is good");
     assert_eq!(config.listen, ([127, 0, 0, 1], 4700).into());
-    let announced = config.announced().map(|host| host.to_string());
-    assert_eq!(announced.as_deref(), Ok("127.0.0.1:4700"));
+    let announced_address = config.announced().map(|host| host.to_string());
+    assert_eq!(announced_address.as_deref(), Ok("127.0.0.1:4700"));
     assert_eq!(config.disk, Some(Disk(DiskId(10))));
 }
 
@@ -447,6 +451,9 @@ fn the_manual_explains_every_key() {
             format!("`[{key}]`"),
             format!("`[[{key}]]`"),
         ];
-        assert!(spellings.iter().any(|form| page.contains(form)), "{key}");
+        assert!(
+            spellings.iter().any(|spelling| page.contains(spelling)),
+            "{key}"
+        );
     }
 }

@@ -37,8 +37,8 @@ impl From<Span> for Duration {
 }
 
 impl From<Duration> for Span {
-    fn from(span: Duration) -> Self {
-        Self(span)
+    fn from(duration: Duration) -> Self {
+        Self(duration)
     }
 }
 
