@@ -13,7 +13,7 @@ impl MultiPaxos {
         ballot: Ballot,
         effects: &mut Effects<Self>,
     ) -> bool {
-        if ballot != self.promised || self.leader != ballot {
+        if ballot != self.promised || self.leader_ballot != ballot {
             return self.try_follow_leader(from, ballot, effects);
         }
         self.heartbeats.heard_from_leader = true;
@@ -32,8 +32,14 @@ impl MultiPaxos {
             return false;
         }
         if ballot < self.promised {
-            let promised = self.promised;
-            effects.send(from, Message::Reject { ballot, promised });
+            let promised_ballot = self.promised;
+            effects.send(
+                from,
+                Message::Reject {
+                    ballot,
+                    promised: promised_ballot,
+                },
+            );
             return false;
         }
         // This node missed the leader's phase 1. It promises now, so that a delayed accept of a
@@ -41,7 +47,7 @@ impl MultiPaxos {
         if ballot > self.promised {
             self.promise(ballot, effects);
         }
-        self.leader = ballot;
+        self.leader_ballot = ballot;
         self.heartbeats.heard_from_leader = true;
         true
     }
@@ -52,17 +58,17 @@ impl MultiPaxos {
         from: NodeId,
         ballot: Ballot,
         run: Run,
-        chosen: Index,
+        chosen_index: Index,
         effects: &mut Effects<Self>,
     ) {
         if !self.accepts_leader(from, ballot, effects) {
             return;
         }
         let (first, last) = (run.first(), run.last());
-        if self.is_known_to_leader(chosen) {
+        if self.is_known_to_leader(chosen_index) {
             self.acknowledge(from, first, last, effects);
         }
-        self.leader_chosen = self.leader_chosen.max(chosen);
+        self.leader_chosen = self.leader_chosen.max(chosen_index);
         self.catch_up.entries_arrived = true;
         if first > self.slots.last() {
             let lsn = effects.persist(Record::Accepted {
@@ -81,7 +87,7 @@ impl MultiPaxos {
     /// not write a duplicate again.
     #[cold]
     fn accept_late(&mut self, ballot: Ballot, run: &Run, effects: &mut Effects<Self>) {
-        let Some(unchosen_run) = run.cut(self.chosen.next()..run.last().next()) else {
+        let Some(unchosen_run) = run.cut(self.chosen_index.next()..run.last().next()) else {
             return;
         };
         let (first, last) = (unchosen_run.first(), unchosen_run.last());
@@ -112,7 +118,7 @@ impl MultiPaxos {
         effects: &mut Effects<Self>,
     ) {
         match &mut self.pending_ack {
-            Some((_, end)) if first == end.next() => *end = last,
+            Some((_, pending_last)) if first == pending_last.next() => *pending_last = last,
             pending_range => {
                 if let Some((first, last)) = pending_range.replace((first, last)) {
                     let ballot = self.promised;
@@ -131,11 +137,11 @@ impl MultiPaxos {
         &mut self,
         from: NodeId,
         ballot: Ballot,
-        chosen: Index,
+        chosen_index: Index,
         effects: &mut Effects<Self>,
     ) {
         if self.accepts_leader(from, ballot, effects) {
-            self.leader_chosen = self.leader_chosen.max(chosen);
+            self.leader_chosen = self.leader_chosen.max(chosen_index);
         }
     }
 
@@ -147,11 +153,11 @@ impl MultiPaxos {
         effects: &mut Effects<Self>,
     ) {
         if self.accepts_leader(from, ballot, effects) && self.may_confirm(from, effects) {
-            let granted = self.grant_if_acceptable(now, ballot, lease_nanos);
+            let is_lease_granted = self.grant_if_acceptable(now, ballot, lease_nanos);
             let message = Message::Confirmed {
                 ballot,
                 round,
-                granted,
+                granted: is_lease_granted,
             };
             effects.send(from, message);
         }
@@ -172,36 +178,36 @@ impl MultiPaxos {
         self.verify_chosen();
     }
 
-    /// Advances `chosen` toward the index that the leader has announced. A local entry is known to
+    /// Advances `chosen_index` toward the index that the leader has announced. A local entry is known to
     /// be the chosen value only if it was accepted under the leader's ballot.
     #[inline]
     fn verify_chosen(&mut self) {
-        if self.leader_chosen <= self.chosen {
+        if self.leader_chosen <= self.chosen_index {
             return;
         }
-        let (first, leader_chosen) = (self.chosen.next(), self.leader_chosen);
-        let chosen = if planted!(self.config.options, ChosenUnverified) {
+        let (first, leader_chosen) = (self.chosen_index.next(), self.leader_chosen);
+        let chosen_index = if planted!(self.config.options, ChosenUnverified) {
             self.slots.filled_through(first, leader_chosen)
         } else {
             self.slots
                 .accepted_through(first, leader_chosen, self.promised)
         };
-        self.mark_chosen_through(chosen);
+        self.mark_chosen_through(chosen_index);
     }
 }
 
-/// Sends a response once this node's pending writes are durable. Only planted bugs set `skips_disk`.
+/// Sends a response once this node's pending writes are durable. Only planted bugs set `skips_disk_wait`.
 pub(crate) fn send_response(
     to: NodeId,
     message: Message,
-    skips_disk: bool,
+    skips_disk_wait: bool,
     effects: &mut Effects<MultiPaxos>,
 ) {
     #[cfg(feature = "faults")]
-    if skips_disk {
+    if skips_disk_wait {
         effects.send_early(to, message, consensus_core::Early::QuorumHolds);
         return;
     }
-    let _ = skips_disk;
+    let _ = skips_disk_wait;
     effects.send(to, message);
 }

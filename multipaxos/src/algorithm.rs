@@ -108,8 +108,10 @@ impl Algorithm for MultiPaxos {
             ("snapshot_bytes", options.snapshot_bytes > 0),
             ("unrest", options.unrest.every > 0),
         ];
-        let ignored = fields.iter().filter(|(_, is_set)| is_nested && *is_set);
-        ignored.map(|(name, _)| String::from(*name)).collect()
+        let ignored_fields = fields.iter().filter(|(_, is_set)| is_nested && *is_set);
+        ignored_fields
+            .map(|(name, _)| String::from(*name))
+            .collect()
     }
 
     fn named_options() -> Vec<consensus_core::options::NamedOption<Options>> {
@@ -158,9 +160,10 @@ impl Algorithm for MultiPaxos {
         let member_count = members.count() as u64;
         let mut options = Options::default();
         if rng(0..=2) == 0 {
-            let phase2 = rng(1..=member_count);
-            options.phase2 = usize::try_from(phase2).ok();
-            options.phase1 = usize::try_from(rng(member_count - phase2 + 1..=member_count)).ok();
+            let phase2_size = rng(1..=member_count);
+            options.phase2 = usize::try_from(phase2_size).ok();
+            options.phase1 =
+                usize::try_from(rng(member_count - phase2_size + 1..=member_count)).ok();
         }
         options.heartbeat = Duration::from_millis(rng(20..=100));
         let min_campaign_delay = Duration::from_millis(rng(0..=50));
@@ -248,7 +251,7 @@ impl Algorithm for MultiPaxos {
     }
 
     fn has_batch_in_flight(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.persisted_index.max(self.chosen) < leader.last_proposed)
+        matches!(&self.role, Role::Leader(leader) if leader.persisted_index.max(self.chosen_index) < leader.last_proposed)
     }
 
     fn proposed_bytes(request: &Request) -> Option<usize> {
@@ -259,8 +262,8 @@ impl Algorithm for MultiPaxos {
         event.can_wait()
     }
 
-    fn supersedes(newer: &Self::Message, delayed: &Self::Message) -> bool {
-        newer.repeats_decision(delayed)
+    fn supersedes(newer_message: &Self::Message, delayed_message: &Self::Message) -> bool {
+        newer_message.repeats_decision(delayed_message)
     }
 
     fn entries(record: &Record) -> Option<&Run> {
@@ -291,7 +294,7 @@ impl Algorithm for MultiPaxos {
     }
 
     fn membership(&self) -> Option<Index> {
-        Some(self.group.newest().0).filter(|index| *index > Index::ZERO)
+        Some(self.memberships.newest().0).filter(|index| *index > Index::ZERO)
     }
 
     fn set_own_disk(&mut self, disk: OwnDisk) {
@@ -336,7 +339,7 @@ impl Algorithm for MultiPaxos {
             .epoch
             .max(history.accepted)
             .max(self.promised.into());
-        history.committed = self.chosen;
+        history.committed = self.chosen_index;
         Some(history)
     }
 

@@ -21,10 +21,12 @@ pub struct Options {
     ///
     /// A leader steps down when it reaches fewer voters than the larger of the two sizes. A small
     /// quorum therefore needs fewer responses, but tolerates no more failures than majorities do.
+    #[doc(alias = "phase1_quorum_size")]
     pub phase1: Option<usize>,
     /// Number of members that must accept before a slot is chosen, and that must confirm a read.
     /// Default: `None`, a majority. **Must be the same on every node, and must never change**: see
     /// [`phase1`](Self::phase1), also for the limits of small quorums.
+    #[doc(alias = "phase2_quorum_size")]
     pub phase2: Option<usize>,
     /// Whether nodes elect a leader automatically. Default on. If off, a node campaigns only when
     /// its application requests a leadership transfer to that node, so that an external system
@@ -33,9 +35,11 @@ pub struct Options {
     /// Interval at which a node asks its peers whether they are alive and which leader they follow.
     /// Default 50 ms, well above a round trip plus a disk write. A leader that is silent for two
     /// rounds is presumed dead.
+    #[doc(alias = "heartbeat_interval")]
     pub heartbeat: Duration,
     /// Range of the random delay between losing the leader and campaigning. Default 20–150 ms, wide
     /// enough that two nodes rarely campaign together.
+    #[doc(alias = "campaign_delay")]
     pub campaign: RangeInclusive<Duration>,
     /// Lease duration. After confirming its leader, an acceptor promises no other node's ballot for
     /// this long, so the leader can serve reads without contacting a quorum. Off (`None`) by
@@ -51,6 +55,7 @@ pub struct Options {
     /// A node with a lease of zero grants none and uses none, and works with nodes that have any
     /// lease. To change the lease in a running cluster, first restart every node with zero, then
     /// with the new value.
+    #[doc(alias = "lease_duration")]
     pub lease: Option<Duration>,
     /// Maximum drift of any node's clock during a lease, in percent. With more drift, lease reads
     /// may be stale. Default 5, far above the drift of real clocks; at most 49.
@@ -77,13 +82,16 @@ pub struct Options {
     pub unchosen_bytes_max: usize,
     /// For test harnesses: the number of nodes, counted from the last, that start as learners.
     /// Default 0.
+    #[doc(alias = "learner_count")]
     pub learners: usize,
     /// See [`Limits::snapshot_bytes`](consensus_core::service::replicated_log::Limits::snapshot_bytes).
     pub snapshot_bytes: usize,
     /// See [`Limits::unrest`](consensus_core::service::replicated_log::Limits::unrest).
+    #[doc(alias = "churn")]
     pub unrest: Churn,
     /// The planted bug, if any.
     #[cfg(feature = "faults")]
+    #[doc(alias = "planted_bug")]
     pub fault: Option<PlantedBug>,
 }
 
@@ -197,11 +205,11 @@ impl Config {
         }
         let voters = Members::new(members.voters.iter().map(|member| member.node))?;
         let majority = consensus_core::majority(voters.count());
-        let phase1 = options.phase1.unwrap_or(majority);
-        let phase2 = options.phase2.unwrap_or(majority);
+        let phase1_size = options.phase1.unwrap_or(majority);
+        let phase2_size = options.phase2.unwrap_or(majority);
         // A readmitted node is configured with other members than those the sizes were chosen for.
         if members.find(node).is_some() {
-            Flexible::new(voters, phase1, phase2)?;
+            Flexible::new(voters, phase1_size, phase2_size)?;
         }
         Ok(Self {
             node,

@@ -25,7 +25,7 @@ enum Unavailable {
 
 impl MultiPaxos {
     pub(crate) fn become_follower(&mut self, effects: &mut Effects<Self>) {
-        self.leader = Ballot::ZERO;
+        self.leader_ballot = Ballot::ZERO;
         self.leader_chosen = Index::ZERO;
         let role = core::mem::replace(&mut self.role, Role::Follower);
         if let Role::Leader(leader) = role {
@@ -64,8 +64,8 @@ impl MultiPaxos {
             return;
         };
         self.promise(ballot, effects);
-        let mut promises = Promises::new(self.chosen, released_ballot);
-        promises.sync_members(&self.group, node, self.chosen);
+        let mut promises = Promises::new(self.chosen_index, released_ballot);
+        promises.sync_members(&self.memberships, node, self.chosen_index);
         self.role = Role::Candidate(Box::new(promises));
         self.send_prepares(effects);
     }
@@ -79,10 +79,10 @@ impl MultiPaxos {
             Role::Leader(leader) => &leader.promises,
         };
         for (peer, reported_through) in promises.incomplete_acceptors() {
-            if self.group.active().iter().any(|c| c.contains(peer)) {
+            if self.memberships.active().iter().any(|c| c.contains(peer)) {
                 self.send_prepare(
                     peer,
-                    reported_through.max(self.chosen),
+                    reported_through.max(self.chosen_index),
                     promises.released_ballot,
                     effects,
                 );
@@ -126,20 +126,26 @@ impl MultiPaxos {
             return;
         }
         if ballot < self.promised {
-            let promised = self.promised;
-            return effects.send(from, Message::Reject { ballot, promised });
+            let promised_ballot = self.promised;
+            return effects.send(
+                from,
+                Message::Reject {
+                    ballot,
+                    promised: promised_ballot,
+                },
+            );
         }
         if ballot > self.promised {
             self.promise(ballot, effects);
         }
-        let is_new = self.heartbeats.record_prepare(ballot, after);
+        let is_new_prepare = self.heartbeats.record_prepare(ballot, after);
         let after = if planted!(self.config.options, TrimmedSaysNothing) {
             after.max(self.slots.base())
         } else {
             after
         };
         let has_entries = (self.slots.base()..self.slots.last()).contains(&after);
-        if has_entries && !is_new && !self.heartbeats.should_resend() {
+        if has_entries && !is_new_prepare && !self.heartbeats.should_resend() {
             // The candidate retries every round, and the previous response may still be in flight.
             return;
         }
@@ -154,7 +160,7 @@ impl MultiPaxos {
         effects: &mut Effects<Self>,
     ) {
         let candidate = ballot.node;
-        let skips_disk = planted!(self.config.options, PromiseBeforeDisk);
+        let skips_disk_wait = planted!(self.config.options, PromiseBeforeDisk);
         let message = match self.build_promise_page(after) {
             Ok(page) => {
                 let run_bytes = page.accepted.iter().map(|(_, run)| run.payload_bytes());
@@ -168,13 +174,16 @@ impl MultiPaxos {
                 return self.defer(candidate, Deferred::Promise { ballot, after });
             }
             Err(Unavailable::Trimmed) => {
-                let Some(through) = self.send_snapshot(candidate, effects) else {
+                let Some(trimmed_through) = self.send_snapshot(candidate, effects) else {
                     return;
                 };
-                Message::Trimmed { ballot, through }
+                Message::Trimmed {
+                    ballot,
+                    through: trimmed_through,
+                }
             }
         };
-        send_response(candidate, message, skips_disk, effects);
+        send_response(candidate, message, skips_disk_wait, effects);
     }
 
     /// The entries accepted after `after`, as many as one message may carry.
@@ -184,31 +193,31 @@ impl MultiPaxos {
         if after < self.slots.base() {
             return Err(Unavailable::Trimmed);
         }
-        let mut accepted = Vec::new();
+        let mut accepted_runs = Vec::new();
         let (mut budget_bytes, mut through) = (self.config.options.append_bytes_max, after);
         // The first run is included even if it exceeds the budget, so that paging makes progress.
         while let Some((ballot, Some(run))) = self.slots.read_after(through, budget_bytes)
-            && (accepted.is_empty() || run.payload_bytes() <= budget_bytes)
+            && (accepted_runs.is_empty() || run.payload_bytes() <= budget_bytes)
         {
-            let part = run.beginning(budget_bytes);
-            let is_whole = part.count() == run.count();
-            budget_bytes = budget_bytes.saturating_sub(part.payload_bytes());
-            through = part.last();
-            accepted.push((ballot, part));
-            if !is_whole {
+            let run_prefix = run.beginning(budget_bytes);
+            let is_whole_run = run_prefix.count() == run.count();
+            budget_bytes = budget_bytes.saturating_sub(run_prefix.payload_bytes());
+            through = run_prefix.last();
+            accepted_runs.push((ballot, run_prefix));
+            if !is_whole_run {
                 break;
             }
         }
-        let is_last = through >= self.slots.last();
-        if accepted.is_empty() && !is_last {
+        let is_last_page = through >= self.slots.last();
+        if accepted_runs.is_empty() && !is_last_page {
             return Err(Unavailable::Evicted);
         }
         Ok(Page {
             after,
             through,
-            last: is_last,
-            chosen: self.chosen,
-            accepted,
+            last: is_last_page,
+            chosen: self.chosen_index,
+            accepted: accepted_runs,
         })
     }
 
@@ -225,11 +234,11 @@ impl MultiPaxos {
         if planted!(self.config.options, TrimmedSaysNothing) {
             page.after = Index::ZERO;
         }
-        let (chosen, node) = (self.chosen, self.config.node);
+        let (chosen_index, node) = (self.chosen_index, self.config.node);
         let page_result = match &mut self.role {
             Role::Follower => None,
             Role::Candidate(promises) => {
-                let page_result = promises.record_page(from, &page, chosen);
+                let page_result = promises.record_page(from, &page, chosen_index);
                 if planted!(self.config.options, OnePromiseForAll) && page_result.is_some() {
                     promises.keep_highest_page(&page);
                 } else if page_result.is_some() {
@@ -243,7 +252,7 @@ impl MultiPaxos {
                 // count toward the next configuration, although its values were dropped.
                 let lacks_quorum = |c: &&Configuration| !leader.promises.is_quorum(c, Some(node));
                 let Some(first_slot) = self
-                    .group
+                    .memberships
                     .active()
                     .iter()
                     .find(lacks_quorum)
@@ -251,7 +260,7 @@ impl MultiPaxos {
                 else {
                     return;
                 };
-                let page_result = leader.promises.record_page(from, &page, chosen);
+                let page_result = leader.promises.record_page(from, &page, chosen_index);
                 if page_result.is_some() {
                     let first_slot = first_slot.max(leader.last_proposed.next());
                     leader.promises.merge(&page, first_slot, ballot);
@@ -299,7 +308,7 @@ impl MultiPaxos {
         &mut self,
         from: NodeId,
         ballot: Ballot,
-        through: Index,
+        trimmed_through: Index,
         effects: &mut Effects<Self>,
     ) {
         if ballot != self.promised {
@@ -311,18 +320,18 @@ impl MultiPaxos {
             }
             self.become_follower(effects);
         }
-        self.note_peer_ahead(from, through);
+        self.note_peer_ahead(from, trimmed_through);
     }
 
     pub(crate) fn on_reject(
         &mut self,
         ballot: Ballot,
-        promised: Ballot,
+        peer_promise: Ballot,
         effects: &mut Effects<Self>,
     ) {
         let is_own_ballot = ballot == self.promised && ballot.node == self.config.node;
-        if is_own_ballot && promised > ballot && promised.is_sound() {
-            self.heartbeats.record_higher_promise(promised);
+        if is_own_ballot && peer_promise > ballot && peer_promise.is_sound() {
+            self.heartbeats.record_higher_promise(peer_promise);
             if !matches!(self.role, Role::Follower) {
                 self.become_follower(effects);
             }
@@ -342,12 +351,12 @@ impl MultiPaxos {
             return;
         };
         // The leader is also an acceptor, so its own promise must be durable before it proposes.
-        if own_promise.is_none() || !promises.has_all_quorums(&self.group, own_promise) {
+        if own_promise.is_none() || !promises.has_all_quorums(&self.memberships, own_promise) {
             return;
         }
         // The candidate's own acceptor is part of the quorum, so all its unchosen slots count.
         let mut merged_through = self
-            .chosen
+            .chosen_index
             .max(promises.own_merged_through.unwrap_or_default());
         while let Some((ballot, run)) = self.slots.read_after(merged_through, usize::MAX) {
             let Some(run) = run else {
@@ -362,9 +371,9 @@ impl MultiPaxos {
             self.promised.node, node,
             "a node leads only under its own ballot"
         );
-        let placeholder = Promises::new(self.chosen, Ballot::ZERO);
+        let placeholder = Promises::new(self.chosen_index, Ballot::ZERO);
         let promises = core::mem::replace(promises, Box::new(placeholder));
-        let leader = Leader::new(promises, self.chosen, effects.durable());
+        let leader = Leader::new(promises, self.chosen_index, effects.durable());
         self.role = Role::Leader(Box::new(leader));
         self.sync_acceptors();
         self.renew_lease();

@@ -55,16 +55,20 @@ impl Configuration {
         self.quorums.members().contains(node)
     }
 
-    /// Whether `agrees` holds for at least `size` voters.
-    pub(crate) fn has_enough(&self, size: usize, mut agrees: impl FnMut(NodeId) -> bool) -> bool {
+    /// Whether `agrees` holds for at least `quorum_size` voters.
+    pub(crate) fn has_enough(
+        &self,
+        quorum_size: usize,
+        mut agrees: impl FnMut(NodeId) -> bool,
+    ) -> bool {
         let voters = self.quorums.members().iter();
-        voters.filter(|voter| agrees(*voter)).count() >= size
+        voters.filter(|voter| agrees(*voter)).count() >= quorum_size
     }
 
     /// Whether the voters for which `is_reachable` holds form a quorum of both phases.
     pub(crate) fn can_decide(&self, is_reachable: impl FnMut(NodeId) -> bool) -> bool {
-        let size = self.quorums.phase1_size().max(self.quorums.phase2_size());
-        self.has_enough(size, is_reachable)
+        let quorum_size = self.quorums.phase1_size().max(self.quorums.phase2_size());
+        self.has_enough(quorum_size, is_reachable)
     }
 }
 
@@ -80,17 +84,21 @@ pub(crate) fn quorums_with_sizes(
     sizes: (Option<usize>, Option<usize>),
 ) -> Flexible {
     let majority = consensus_core::majority(members.count());
-    let phase1 = sizes.0.unwrap_or(majority);
-    let phase2 = sizes.1.unwrap_or(majority);
-    Flexible::new(members.clone(), phase1, phase2).unwrap_or_else(|_| Flexible::majority(members))
+    let phase1_size = sizes.0.unwrap_or(majority);
+    let phase2_size = sizes.1.unwrap_or(majority);
+    Flexible::new(members.clone(), phase1_size, phase2_size)
+        .unwrap_or_else(|_| Flexible::majority(members))
 }
 
 /// Drops the contexts, which may be large and are not needed to contact former members.
 fn without_contexts(members: &Membership) -> Membership {
-    let mut stripped = members.clone();
-    let all_members = stripped.voters.iter_mut().chain(&mut stripped.learners);
+    let mut stripped_members = members.clone();
+    let all_members = stripped_members
+        .voters
+        .iter_mut()
+        .chain(&mut stripped_members.learners);
     all_members.for_each(|member| member.context = Bytes::new());
-    stripped
+    stripped_members
 }
 
 /// All memberships that are known to be chosen.
@@ -107,18 +115,18 @@ pub(crate) struct MembershipHistory {
 
 impl MembershipHistory {
     pub(crate) fn new(members: Membership, options: &Options) -> Self {
-        let initial = ChosenMembership {
+        let initial_membership = ChosenMembership {
             entry_index: Index::ZERO,
             members,
             first_slot: Index::ZERO,
         };
         Self {
             active: vec![Configuration::new(
-                &initial.members,
-                initial.first_slot,
+                &initial_membership.members,
+                initial_membership.first_slot,
                 options,
             )],
-            memberships: vec![initial],
+            memberships: vec![initial_membership],
         }
     }
 
@@ -164,12 +172,12 @@ impl MembershipHistory {
         self.memberships.push(membership);
     }
 
-    /// Drops the configurations that decide only slots up to `chosen`. Returns whether there were
+    /// Drops the configurations that decide only slots up to `chosen_index`. Returns whether there were
     /// any.
     #[inline]
-    pub(crate) fn retire_configurations(&mut self, chosen: Index) -> bool {
+    pub(crate) fn retire_configurations(&mut self, chosen_index: Index) -> bool {
         let previous_len = self.active.len();
-        while self.active.len() > 1 && self.active[1].first_slot <= chosen.next() {
+        while self.active.len() > 1 && self.active[1].first_slot <= chosen_index.next() {
             self.active.remove(0);
         }
         self.active.len() < previous_len
@@ -256,11 +264,11 @@ impl MembershipHistory {
 
     /// Whether the initial membership decides the slot after `index`.
     pub(crate) fn is_initial_after(&self, index: Index) -> bool {
-        let in_force = self
+        let membership_in_force = self
             .memberships
             .iter()
             .rfind(|membership| membership.first_slot <= index.next());
-        in_force.is_some_and(|listed| listed.entry_index == Index::ZERO)
+        membership_in_force.is_some_and(|membership| membership.entry_index == Index::ZERO)
     }
 
     /// The earlier memberships that are known, each with the last slot that it decided.
@@ -292,8 +300,8 @@ impl MembershipHistory {
     /// The newest membership as reported to the application. Voters that still decide earlier slots
     /// are listed as outgoing.
     pub(crate) fn reported_membership(&self) -> (Index, Box<Membership>) {
-        let (entry_index, newest) = self.newest();
-        let mut members = Box::new(newest.clone());
+        let (entry_index, newest_members) = self.newest();
+        let mut members = Box::new(newest_members.clone());
         members.outgoing.clear();
         if self.is_changing() {
             let voters = self
@@ -336,18 +344,21 @@ impl MembershipHistory {
             (entry_index, without_contexts(&pair[0].members))
         });
         listed_memberships.extend(earlier_memberships);
-        let current = &self.memberships[active_position];
+        let current_membership = &self.memberships[active_position];
         if active_position > 0 {
-            listed_memberships.push((current.entry_index, current.members.clone()));
+            listed_memberships.push((
+                current_membership.entry_index,
+                current_membership.members.clone(),
+            ));
         }
         let upcoming_memberships = self.memberships[active_position + 1..].iter();
         let upcoming_memberships =
-            upcoming_memberships.take_while(|listed| listed.entry_index <= index);
+            upcoming_memberships.take_while(|membership| membership.entry_index <= index);
         listed_memberships.extend(
             upcoming_memberships
                 .map(|membership| (membership.entry_index, membership.members.clone())),
         );
-        (current.members.clone(), listed_memberships)
+        (current_membership.members.clone(), listed_memberships)
     }
 
     /// Called after a snapshot at `index`. Drops the oldest superseded memberships beyond

@@ -62,9 +62,9 @@ impl PendingWrites {
     }
 
     #[inline]
-    pub(crate) const fn on_durable(&mut self, durable: Lsn) {
-        self.large_record.settle(durable);
-        self.membership_record.settle(durable);
+    pub(crate) const fn on_durable(&mut self, durable_lsn: Lsn) {
+        self.large_record.settle(durable_lsn);
+        self.membership_record.settle(durable_lsn);
         self.stalled_rounds = 0;
     }
 }
@@ -76,8 +76,8 @@ struct PeerStatus {
     /// Rounds since that response.
     rounds_ago: u64,
     promised: Ballot,
-    leader: Ballot,
-    chosen: Index,
+    leader_ballot: Ballot,
+    chosen_index: Index,
 }
 
 impl PeerStatus {
@@ -86,8 +86,8 @@ impl PeerStatus {
             peer,
             rounds_ago: UNREACHABLE_AFTER_ROUNDS,
             promised: Ballot::ZERO,
-            leader: Ballot::ZERO,
-            chosen: Index::ZERO,
+            leader_ballot: Ballot::ZERO,
+            chosen_index: Index::ZERO,
         }
     }
 }
@@ -120,14 +120,14 @@ pub(crate) struct HeartbeatState {
     /// Nodes that sent a heartbeat in this round, and that this node's membership does not list.
     unlisted_nodes: BTreeSet<NodeId>,
     /// A planted bug: those nodes are never asked.
-    pub(crate) asks_only_listed: bool,
+    pub(crate) asks_only_listed_members: bool,
     /// Every heartbeat that skips the disk could also have been sent later, so the model checker
     /// need not tell these states apart.
     pub(crate) writes: IgnoredInEq<PendingWrites>,
 }
 
 impl HeartbeatState {
-    pub(crate) fn new(group: &MembershipHistory, node: NodeId) -> Self {
+    pub(crate) fn new(memberships: &MembershipHistory, node: NodeId) -> Self {
         let mut heartbeats = Self {
             round: 0,
             peers: Vec::new(),
@@ -142,10 +142,10 @@ impl HeartbeatState {
             campaign_postponed: false,
             mismatched_peers: BTreeSet::new(),
             unlisted_nodes: BTreeSet::new(),
-            asks_only_listed: false,
+            asks_only_listed_members: false,
             writes: IgnoredInEq(PendingWrites::new()),
         };
-        heartbeats.sync_members(&group.nodes(), node);
+        heartbeats.sync_members(&memberships.nodes(), node);
         heartbeats
     }
 
@@ -153,8 +153,10 @@ impl HeartbeatState {
     pub(crate) fn sync_members(&mut self, nodes: &BTreeSet<NodeId>, node: NodeId) {
         let other_nodes = nodes.iter().filter(|peer| **peer != node);
         let peers = other_nodes.map(|peer| {
-            let existing = self.peers.iter().find(|status| status.peer == *peer);
-            existing.cloned().unwrap_or(PeerStatus::silent(*peer))
+            let existing_status = self.peers.iter().find(|status| status.peer == *peer);
+            existing_status
+                .cloned()
+                .unwrap_or(PeerStatus::silent(*peer))
         });
         self.peers = peers.collect();
     }
@@ -163,7 +165,7 @@ impl HeartbeatState {
     pub(crate) fn mark_unreachable(&mut self, node: NodeId) {
         self.heard_from_leader = false;
         for status in self.peers.iter_mut().filter(|status| status.peer == node) {
-            (status.rounds_ago, status.leader) = (UNREACHABLE_AFTER_ROUNDS, Ballot::ZERO);
+            (status.rounds_ago, status.leader_ballot) = (UNREACHABLE_AFTER_ROUNDS, Ballot::ZERO);
         }
     }
 
@@ -181,20 +183,20 @@ impl HeartbeatState {
     /// The chosen index that `peer` reported, if it responded recently.
     pub(crate) fn recent_chosen_index(&self, peer: NodeId) -> Option<Index> {
         let status = self.responsive_peers().find(|status| status.peer == peer);
-        status.map(|status| status.chosen)
+        status.map(|status| status.chosen_index)
     }
 
     /// The highest chosen index that `peer` has ever reported; zero if none.
     pub(crate) fn highest_reported_chosen(&self, peer: NodeId) -> Index {
         let status = self.peers.iter().find(|status| status.peer == peer);
-        status.map_or(Index::ZERO, |status| status.chosen)
+        status.map_or(Index::ZERO, |status| status.chosen_index)
     }
 
     /// Whether `peer` has ever reported a promise of at least `ballot` and a chosen index of at
     /// least `index`.
     pub(crate) fn has_reported(&self, peer: NodeId, ballot: Ballot, index: Index) -> bool {
         let mut statuses = self.peers.iter().filter(|status| status.peer == peer);
-        statuses.any(|status| status.promised >= ballot && status.chosen >= index)
+        statuses.any(|status| status.promised >= ballot && status.chosen_index >= index)
     }
 
     /// The recipients of heartbeats.
@@ -216,7 +218,7 @@ impl HeartbeatState {
     /// The newest leader that a peer reports. Ignores reports that name `node` itself: those peers
     /// have not noticed that it was preempted or restarted.
     fn leader_reported_by_peers(&self, node: NodeId) -> Ballot {
-        let reported_leaders = self.responsive_peers().map(|status| status.leader);
+        let reported_leaders = self.responsive_peers().map(|status| status.leader_ballot);
         let other_leaders = reported_leaders.filter(|leader| leader.node != node);
         other_leaders.max().unwrap_or_default()
     }
@@ -224,21 +226,21 @@ impl HeartbeatState {
     /// Whether the owner of `ballot` has itself recently reported that it leads.
     pub(crate) fn confirmed_by_leader(&self, ballot: Ballot) -> bool {
         self.responsive_peers()
-            .any(|status| status.peer == ballot.node && status.leader == ballot)
+            .any(|status| status.peer == ballot.node && status.leader_ballot == ballot)
     }
 
     /// The highest promise that any peer has reported.
     pub(crate) fn highest_peer_promise(&self) -> Ballot {
-        let promised = self.peers.iter().map(|status| status.promised);
-        promised.max().unwrap_or_default()
+        let peer_promises = self.peers.iter().map(|status| status.promised);
+        peer_promises.max().unwrap_or_default()
     }
 
     /// Records the promise that made a peer reject this node's ballot, so that the next campaign
     /// exceeds it.
-    pub(crate) fn record_higher_promise(&mut self, promised: Ballot) {
+    pub(crate) fn record_higher_promise(&mut self, peer_promise: Ballot) {
         let mut peers = self.peers.iter_mut();
-        if let Some(status) = peers.find(|status| status.peer == promised.node) {
-            status.promised = status.promised.max(promised);
+        if let Some(status) = peers.find(|status| status.peer == peer_promise.node) {
+            status.promised = status.promised.max(peer_promise);
         }
     }
 
@@ -260,19 +262,19 @@ impl HeartbeatState {
         self.page_transit_rounds == 0 && self.resend_backoff.is_due()
     }
 
-    /// Allows time for a promise page with `bytes` of values to cross a slow link. A resend or a
+    /// Allows time for a promise page with `payload_bytes` of values to cross a slow link. A resend or a
     /// campaign during that time would only start the transfer again.
-    pub(crate) const fn on_page_sent(&mut self, bytes: usize) {
-        self.page_transit_rounds = bytes / PROMISE_BYTES_PER_ROUND;
+    pub(crate) const fn on_page_sent(&mut self, payload_bytes: usize) {
+        self.page_transit_rounds = payload_bytes / PROMISE_BYTES_PER_ROUND;
     }
 
     /// Ends a round. Returns whether the candidate has advanced, or may still be receiving a page.
-    fn is_candidate_active(&mut self, leader: Ballot) -> bool {
+    fn poll_candidate_activity(&mut self, leader_ballot: Ballot) -> bool {
         let (ballot, _) = self.latest_prepare;
         let is_reachable = self
             .responsive_peers()
             .any(|status| status.peer == ballot.node);
-        self.page_transit_rounds = match is_reachable && leader < ballot {
+        self.page_transit_rounds = match is_reachable && leader_ballot < ballot {
             true => self.page_transit_rounds.saturating_sub(1),
             false => 0,
         };
@@ -285,13 +287,13 @@ impl MultiPaxos {
     /// A planted bug: a lagging node catches up only from the members that its own log lists.
     #[cfg(feature = "faults")]
     pub const fn ask_only_listed_members(&mut self) {
-        self.heartbeats.asks_only_listed = true;
+        self.heartbeats.asks_only_listed_members = true;
     }
 
     pub(crate) fn start(&mut self, now: Time, effects: &mut Effects<Self>) {
         self.promise_record.settle(effects.durable());
         self.grant_after_restart(now);
-        let (index, members) = self.group.reported_membership();
+        let (index, members) = self.memberships.reported_membership();
         effects.emit(Event::MembersChanged { index, members });
         if let Some(manifest) = &self.snapshot {
             effects.emit(Event::Restore(manifest.clone()));
@@ -299,10 +301,10 @@ impl MultiPaxos {
         self.begin_round(effects);
     }
 
-    /// Notes that record `lsn` holds `bytes` of accepted values.
+    /// Notes that record `lsn` holds `payload_bytes` of accepted values.
     #[inline]
-    pub(crate) fn note_write(&mut self, lsn: Lsn, bytes: usize, effects: &Effects<Self>) {
-        if bytes > self.config.options.append_bytes_max / LARGE_WRITE_DIVISOR {
+    pub(crate) fn note_write(&mut self, lsn: Lsn, payload_bytes: usize, effects: &Effects<Self>) {
+        if payload_bytes > self.config.options.append_bytes_max / LARGE_WRITE_DIVISOR {
             self.heartbeats.writes.large_record = Since::new(lsn, effects.durable());
         }
     }
@@ -311,7 +313,7 @@ impl MultiPaxos {
     /// disk falls silent. A healthy disk may take several rounds for a large write, so they overtake
     /// one. They never overtake a promise or a membership change, because `readmission.rs` and
     /// [`Self::try_complete_handover`] rely on those being durable when they are reported.
-    fn send_liveness(&self, to: NodeId, message: Message, effects: &mut Effects<Self>) {
+    fn send_liveness_message(&self, to: NodeId, message: Message, effects: &mut Effects<Self>) {
         let writes = &self.heartbeats.writes;
         let is_large_write_pending =
             !writes.large_record.is_durable() && writes.stalled_rounds < LARGE_WRITE_ROUNDS;
@@ -344,7 +346,7 @@ impl MultiPaxos {
             }
             let unlisted_nodes = core::mem::take(&mut self.heartbeats.unlisted_nodes);
             for node in self.heartbeats.peers().chain(unlisted_nodes) {
-                self.send_liveness(node, heartbeat.clone(), effects);
+                self.send_liveness_message(node, heartbeat.clone(), effects);
             }
         }
         let interval = self.config.options.heartbeat;
@@ -370,31 +372,31 @@ impl MultiPaxos {
         } else {
             round
         };
-        let leader = match self.role {
+        let leader_ballot = match self.role {
             Role::Leader(_) if self.heartbeats.quorum_connected => self.promised,
             Role::Leader(_) => Ballot::ZERO,
             // Only what this node has heard from the leader itself is reported.
             _ if self.heartbeats.heard_from_leader
-                || self.heartbeats.confirmed_by_leader(self.leader) =>
+                || self.heartbeats.confirmed_by_leader(self.leader_ballot) =>
             {
-                self.leader
+                self.leader_ballot
             }
             _ => Ballot::ZERO,
         };
         let alive = Message::Alive {
             round,
             promised: self.promised,
-            leader,
-            chosen: self.chosen,
+            leader: leader_ballot,
+            chosen: self.chosen_index,
         };
-        self.send_liveness(from, alive, effects);
+        self.send_liveness_message(from, alive, effects);
     }
 
     /// All members that a lagging node lists may have been replaced. The current members list this
     /// node and send it heartbeats, so it asks for their chosen index and fetches from them. A node
     /// that hears its leader does not ask: the sender is then a removed node that still runs.
     fn note_unlisted(&mut self, node: NodeId) {
-        if self.heartbeats.has_peer(node) || self.heartbeats.asks_only_listed {
+        if self.heartbeats.has_peer(node) || self.heartbeats.asks_only_listed_members {
             return;
         }
         if !self
@@ -409,8 +411,8 @@ impl MultiPaxos {
         &mut self,
         from: NodeId,
         round: u64,
-        (promised, peer_leader): (Ballot, Ballot),
-        chosen: Index,
+        (peer_promise, peer_leader): (Ballot, Ballot),
+        peer_chosen: Index,
         effects: &mut Effects<Self>,
     ) {
         // The first release echoes the round together with the settings bits.
@@ -419,7 +421,7 @@ impl MultiPaxos {
             settings_check::round_number(round),
         );
         let current_round = self.heartbeats.round;
-        let are_ballots_valid = [promised, peer_leader]
+        let are_ballots_valid = [peer_promise, peer_leader]
             .iter()
             .all(|ballot| *ballot == Ballot::ZERO || ballot.is_sound());
         // The round length is tuned to the links between voters, so a distant learner may always
@@ -427,8 +429,10 @@ impl MultiPaxos {
         // leader that it reports, which may have failed since. Also require that it knows its own
         // admission: otherwise the response may come from a lost disk.
         let is_late = current_round.saturating_sub(round) >= UNREACHABLE_AFTER_ROUNDS;
-        let is_admitted_learner =
-            || !self.group.is_voter(from) && chosen >= self.group.admission_index(from);
+        let is_admitted_learner = || {
+            !self.memberships.is_voter(from)
+                && peer_chosen >= self.memberships.admission_index(from)
+        };
         if round > current_round || !are_ballots_valid || is_late && !is_admitted_learner() {
             return;
         }
@@ -438,20 +442,22 @@ impl MultiPaxos {
         };
         if let Some(status) = self.heartbeats.peers.iter_mut().find(|h| h.peer == from) {
             status.rounds_ago = status.rounds_ago.min(rounds_ago);
-            (status.promised, status.leader) = (status.promised.max(promised), reported_leader);
-            status.chosen = status.chosen.max(chosen);
+            (status.promised, status.leader_ballot) =
+                (status.promised.max(peer_promise), reported_leader);
+            status.chosen_index = status.chosen_index.max(peer_chosen);
         }
-        self.note_peer_ahead(from, chosen);
+        self.note_peer_ahead(from, peer_chosen);
         self.try_complete_handover(effects);
-        if promised < self.promised
+        if peer_promise < self.promised
             && let Role::Leader(leader) = &mut self.role
             && let Some(window) = leader.window(from)
         {
             // The peer missed this node's election, and knows of it only through other peers.
             window.announced_chosen = None;
         }
-        let agrees = (promised, peer_leader, chosen) == (self.promised, self.promised, self.chosen);
-        self.on_quiesce_response((from, round, accepts_quiescence && agrees), effects);
+        let has_same_state = (peer_promise, peer_leader, peer_chosen)
+            == (self.promised, self.promised, self.chosen_index);
+        self.on_quiesce_response((from, round, accepts_quiescence && has_same_state), effects);
     }
 
     pub(crate) fn on_round_end(&mut self, effects: &mut Effects<Self>) {
@@ -461,8 +467,8 @@ impl MultiPaxos {
             return;
         }
         let [previous_chosen, older_chosen, oldest_chosen] = self.heartbeats.chosen_history;
-        self.heartbeats.chosen_history = [self.chosen, previous_chosen, older_chosen];
-        if self.chosen_recorded < self.chosen && previous_chosen == self.chosen {
+        self.heartbeats.chosen_history = [self.chosen_index, previous_chosen, older_chosen];
+        if self.chosen_recorded < self.chosen_index && previous_chosen == self.chosen_index {
             // Record the chosen index. Otherwise this node would fetch its last entries after a
             // restart, and get a snapshot if they were trimmed. The record costs a sync, so wait
             // until the group is idle.
@@ -489,15 +495,16 @@ impl MultiPaxos {
     /// Whether this node reaches a quorum of both phases in every configuration with slots not yet
     /// chosen.
     pub(crate) fn reaches_quorums(&self) -> bool {
-        let mut active = self.group.active().iter();
-        active.all(|configuration| configuration.can_decide(|voter| self.is_responsive(voter)))
+        let mut configurations = self.memberships.active().iter();
+        configurations
+            .all(|configuration| configuration.can_decide(|voter| self.is_responsive(voter)))
     }
 
-    /// Whether this node leads, has advanced past `chosen`, and has `chosen` durable locally. Under
+    /// Whether this node leads, has advanced past `earlier_chosen`, and has `earlier_chosen` durable locally. Under
     /// load, a heartbeat and its response each wait for a disk, and may be late although a quorum
     /// keeps accepting.
-    fn has_advanced_since(&self, chosen: Index) -> bool {
-        matches!(&self.role, Role::Leader(leader) if self.chosen > chosen && leader.persisted_index >= chosen)
+    fn has_advanced_since(&self, earlier_chosen: Index) -> bool {
+        matches!(&self.role, Role::Leader(leader) if self.chosen_index > earlier_chosen && leader.persisted_index >= earlier_chosen)
     }
 
     /// Whether `node` has responded recently, or is this node.
@@ -517,9 +524,10 @@ impl MultiPaxos {
         };
         // Without elections there are no heartbeats, and thus no reports.
         let expects_reports = self.config.options.elections && node != self.config.node;
-        let [.., chosen] = self.heartbeats.chosen_history;
+        let [.., earlier_chosen] = self.heartbeats.chosen_history;
         !expects_reports
-            || self.heartbeats.recent_chosen_index(node) >= Some(chosen.max(leader.last_recovered))
+            || self.heartbeats.recent_chosen_index(node)
+                >= Some(earlier_chosen.max(leader.last_recovered))
     }
 
     /// Steps down if no quorum is reachable, or if a peer reports a higher promise and would thus
@@ -538,11 +546,11 @@ impl MultiPaxos {
     fn check_leader(&mut self, heard_from_leader: bool, effects: &mut Effects<Self>) {
         let mut observed_leader = self.heartbeats.leader_reported_by_peers(self.config.node);
         if heard_from_leader {
-            observed_leader = observed_leader.max(self.leader);
+            observed_leader = observed_leader.max(self.leader_ballot);
         }
-        self.leader = observed_leader;
+        self.leader_ballot = observed_leader;
         self.heartbeats.campaign_postponed &= observed_leader == Ballot::ZERO;
-        let candidate_is_active = self.heartbeats.is_candidate_active(observed_leader);
+        let candidate_is_active = self.heartbeats.poll_candidate_activity(observed_leader);
         let suppress_campaign = candidate_is_active
             || !self.heartbeats.quorum_connected
             || !self.config.options.elections
@@ -559,7 +567,7 @@ impl MultiPaxos {
     /// Campaigns, unless a lease that this node granted to another node is still valid.
     pub(crate) fn on_campaign_due(&mut self, now: Time, effects: &mut Effects<Self>) {
         self.heartbeats.campaign_timer_set = false;
-        if !matches!(self.role, Role::Follower) || self.leader != Ballot::ZERO {
+        if !matches!(self.role, Role::Follower) || self.leader_ballot != Ballot::ZERO {
             return;
         }
         if self.lease_forbids_promise(now, self.base_ballot, Ballot::ZERO) {
@@ -583,17 +591,21 @@ impl MultiPaxos {
 
     /// Whether a reachable voter's chosen index is more than α ahead of this node's.
     fn lags_far_behind(&self) -> bool {
-        let lag_limit = self.chosen.0.saturating_add(self.config.options.alpha);
+        let lag_limit = self
+            .chosen_index
+            .0
+            .saturating_add(self.config.options.alpha);
         let mut responsive_peers = self.heartbeats.responsive_peers();
-        responsive_peers
-            .any(|status| status.chosen.0 > lag_limit && self.group.is_voter(status.peer))
+        responsive_peers.any(|status| {
+            status.chosen_index.0 > lag_limit && self.memberships.is_voter(status.peer)
+        })
     }
 
     /// The leader, as far as this node knows.
     pub(crate) fn known_leader(&self) -> Option<NodeId> {
         match &self.role {
             Role::Leader(_) => Some(self.config.node),
-            _ => (self.leader != Ballot::ZERO).then_some(self.leader.node),
+            _ => (self.leader_ballot != Ballot::ZERO).then_some(self.leader_ballot.node),
         }
     }
 
@@ -601,10 +613,11 @@ impl MultiPaxos {
     pub(crate) fn report_leader(&mut self, effects: &mut Effects<Self>) {
         let ballot = match &self.role {
             Role::Leader(_) => self.promised,
-            _ => self.leader,
+            _ => self.leader_ballot,
         };
         // The steady state: the leader last reported still leads.
-        if !matches!(self.reported_leader, Some((reported, Some(_))) if reported == ballot) {
+        if !matches!(self.reported_leader, Some((reported_ballot, Some(_))) if reported_ballot == ballot)
+        {
             self.report_leader_change(ballot, effects);
         }
     }

@@ -21,15 +21,15 @@ impl MultiPaxos {
         let (node, Some(disk)) = (self.config.node, *self.own_disk) else {
             return;
         };
-        let (newest_index, newest) = self.group.newest();
-        let own_entry = newest.find(node);
+        let (newest_index, newest_members) = self.memberships.newest();
+        let own_member = newest_members.find(node);
         self.admitted_at =
-            if own_entry.is_some_and(|own_entry| !disk.is_meant_by(newest_index, own_entry)) {
+            if own_member.is_some_and(|own_member| !disk.is_meant_by(newest_index, own_member)) {
                 None
             } else if disk.is_initial() {
                 Some(Index::ZERO)
             } else {
-                let mut history = self.group.history();
+                let mut history = self.memberships.history();
                 let first_inclusion =
                     history.find(|(index, members)| disk.is_in(node, *index, members));
                 first_inclusion.map(|(index, _)| index)
@@ -39,23 +39,23 @@ impl MultiPaxos {
     /// Whether this node, with its current disk, decides any slot that is not chosen yet.
     #[inline]
     pub(crate) fn is_voter(&self) -> bool {
-        self.admitted_at.is_some() && self.group.is_voter(self.config.node)
+        self.admitted_at.is_some() && self.memberships.is_voter(self.config.node)
     }
 
-    /// Whether a leader whose chosen index is `chosen` knows that this node's current disk was
+    /// Whether a leader whose chosen index is `leader_chosen` knows that this node's current disk was
     /// admitted.
     #[inline]
-    pub(crate) fn is_known_to_leader(&self, chosen: Index) -> bool {
-        self.admitted_at.is_some_and(|index| index <= chosen)
+    pub(crate) fn is_known_to_leader(&self, leader_chosen: Index) -> bool {
+        self.admitted_at.is_some_and(|index| index <= leader_chosen)
     }
 
     /// Whether this node may confirm the ballot of `leader`. If not, it asks for the leader's
     /// chosen index, which an idle leader would not send by itself.
     pub(crate) fn may_confirm(&self, leader: NodeId, effects: &mut Effects<Self>) -> bool {
-        let chosen = self
+        let leader_chosen = self
             .leader_chosen
             .max(self.heartbeats.highest_reported_chosen(leader));
-        let may_confirm = self.is_known_to_leader(chosen);
+        let may_confirm = self.is_known_to_leader(leader_chosen);
         if !may_confirm && self.admitted_at.is_some() {
             effects.send(leader, self.heartbeat_message(self.heartbeats.round));
         }
@@ -68,11 +68,15 @@ impl MultiPaxos {
     }
 
     pub(crate) fn roster(&self) -> Roster {
-        let (index, members) = self.group.reported_membership();
+        let (index, members) = self.memberships.reported_membership();
         let standing = self.own_disk.map_or(Standing::Initial, |disk| {
-            disk.standing(self.config.node, self.group.history(), self.chosen)
+            disk.standing(
+                self.config.node,
+                self.memberships.history(),
+                self.chosen_index,
+            )
         });
-        let mut roster = Roster::new(index, *members, self.chosen, standing);
+        let mut roster = Roster::new(index, *members, self.chosen_index, standing);
         roster.leader_committed = self.leader_committed();
         roster
     }
@@ -81,7 +85,7 @@ impl MultiPaxos {
     fn leader_committed(&self) -> Option<Index> {
         if let Role::Leader(leader) = &self.role {
             // Any recovered slot may have been chosen under an earlier leader.
-            return Some(self.chosen.max(leader.last_recovered));
+            return Some(self.chosen_index.max(leader.last_recovered));
         }
         self.known_leader()?;
         // A node that does not hear the leader itself catches up from its neighbours.
@@ -91,8 +95,8 @@ impl MultiPaxos {
             .map(|peer| heartbeats.highest_reported_chosen(peer));
         let announced_index = reported_indexes.fold(self.leader_chosen, Index::max);
         let has_reports = heartbeats.peers().any(|peer| self.is_responsive(peer));
-        let is_known =
+        let is_index_known =
             announced_index > Index::ZERO || has_reports || !self.config.options.elections;
-        is_known.then_some(announced_index.max(self.chosen))
+        is_index_known.then_some(announced_index.max(self.chosen_index))
     }
 }

@@ -33,7 +33,7 @@ const SAME_MEMBERSHIP: usize = 8;
 
 /// The value of a slot under a ballot, and the nodes that have accepted it.
 #[derive(Clone, Debug, Default)]
-struct Vote {
+struct SlotVotes {
     value: u64,
     acceptors: Tally,
 }
@@ -45,13 +45,13 @@ struct VoterRange {
     entry: Index,
     from: Index,
     voters: Tally,
-    phase1: usize,
-    phase2: usize,
+    phase1_size: usize,
+    phase2_size: usize,
 }
 
 /// The durable state that a node must recover after a restart.
 #[derive(Clone, Debug, Default)]
-struct Disk {
+struct DurableState {
     /// The last incarnation that was checked against this state.
     boot: Boot,
     /// The last slot covered by a snapshot.
@@ -74,13 +74,13 @@ pub struct MultiPaxosInvariants {
     /// The nodes whose disks have promised each ballot.
     promisers: BTreeMap<Ballot, Tally>,
     /// The value proposed or accepted in each slot under each ballot.
-    votes: BTreeMap<(Index, Ballot), Vote>,
+    votes: BTreeMap<(Index, Ballot), SlotVotes>,
     /// The value of each slot, as first reported to any application.
     delivered_values: BTreeMap<Index, u64>,
     /// For each ballot and configuration (keyed by its first slot): the last slot recovered from an
     /// older ballot, and the first slot with a new command.
     recovery_bounds: BTreeMap<(Ballot, Index), (Index, Index)>,
-    disks: BTreeMap<NodeId, Disk>,
+    disks: BTreeMap<NodeId, DurableState>,
     /// Nodes whose disks were replaced. They only guess the initial membership, and decide nothing by it.
     replaced_nodes: BTreeSet<NodeId>,
     /// The initial membership, and every chosen one by its slot.
@@ -101,17 +101,17 @@ fn entry_digests(run: &Run) -> impl Iterator<Item = (Index, u64)> + '_ {
 impl MultiPaxosInvariants {
     fn check(
         &mut self,
-        property: usize,
+        property_index: usize,
         condition: bool,
-        detail: impl FnOnce() -> String,
+        describe_violation: impl FnOnce() -> String,
     ) -> Result<(), Violation> {
-        self.check_counts[property] += 1;
+        self.check_counts[property_index] += 1;
         if condition {
             return Ok(());
         }
         Err(Violation {
-            property: <Self as Invariants<MultiPaxos>>::PROPERTIES[property],
-            detail: detail(),
+            property: <Self as Invariants<MultiPaxos>>::PROPERTIES[property_index],
+            detail: describe_violation(),
         })
     }
 
@@ -143,8 +143,8 @@ impl MultiPaxosInvariants {
                 entry: entry_index,
                 from: from_slot,
                 voters: voter_set,
-                phase1: quorums.phase1_size(),
-                phase2: quorums.phase2_size(),
+                phase1_size: quorums.phase1_size(),
+                phase2_size: quorums.phase2_size(),
             };
             self.voter_ranges.insert(position, voter_range);
         }
@@ -152,18 +152,19 @@ impl MultiPaxosInvariants {
 
     /// A membership entry that a quorum has durably accepted is chosen, and sets the voters of
     /// later slots.
-    fn note_members(&mut self, ballot: Ballot, run: &Run) {
+    fn note_chosen_memberships(&mut self, ballot: Ballot, run: &Run) {
         if run.kind() != EntryKind::Membership {
             return;
         }
         for (slot, payload) in (run.first().0..).map(Index).zip(run.iter()) {
             let voter_range = self.voter_range(slot);
             let acceptors = self.votes.get(&(slot, ballot)).map(|vote| vote.acceptors);
-            if acceptors.is_some_and(|a| a.common(voter_range.voters) >= voter_range.phase2)
-                && let Some(membership) = Membership::from_entry(payload)
+            if acceptors.is_some_and(|acceptor_set| {
+                acceptor_set.common(voter_range.voters) >= voter_range.phase2_size
+            }) && let Some(membership) = Membership::from_entry(payload)
             {
-                let from = Index(slot.0 + self.options.alpha);
-                self.add_voter_range(slot, from, &membership);
+                let first_slot = Index(slot.0 + self.options.alpha);
+                self.add_voter_range(slot, first_slot, &membership);
             }
         }
     }
@@ -175,15 +176,15 @@ impl MultiPaxosInvariants {
         ballot: Ballot,
         run: &Run,
     ) -> Result<(), Violation> {
-        for (index, value) in entry_digests(run) {
+        for (index, value_digest) in entry_digests(run) {
             let vote = self.votes.entry((index, ballot));
-            let existing_value = vote
-                .or_insert(Vote {
-                    value,
+            let existing_digest = vote
+                .or_insert(SlotVotes {
+                    value: value_digest,
                     acceptors: Tally::EMPTY,
                 })
                 .value;
-            self.check(ONE_VALUE, existing_value == value, || {
+            self.check(ONE_VALUE, existing_digest == value_digest, || {
                 format!("slot {index} has two values under ballot {ballot}, one of them at {node}")
             })?;
         }
@@ -191,8 +192,8 @@ impl MultiPaxosInvariants {
     }
 
     fn record_promise(&mut self, node: NodeId, ballot: Ballot) {
-        let promised = self.promised.entry(node).or_default();
-        *promised = (*promised).max(ballot);
+        let promised_ballot = self.promised.entry(node).or_default();
+        *promised_ballot = (*promised_ballot).max(ballot);
         self.promisers
             .entry(ballot)
             .or_default()
@@ -202,13 +203,15 @@ impl MultiPaxosInvariants {
     /// A node never accepts below its promise, even across restarts. A record replayed after a
     /// restart is not a new acceptance.
     fn check_promise(&mut self, node: NodeId, ballot: Ballot, run: &Run) -> Result<(), Violation> {
-        let promised = self.promised.get(&node).copied().unwrap_or_default();
+        let promised_ballot = self.promised.get(&node).copied().unwrap_or_default();
         for (index, _) in entry_digests(run) {
             let existing_vote = self.votes.get(&(index, ballot));
             let is_repeat =
                 existing_vote.is_some_and(|vote| vote.acceptors.has(&self.members, node));
-            self.check(PROMISE_KEPT, is_repeat || ballot >= promised, || {
-                format!("node {node} accepted {index} under {ballot} after promising {promised}")
+            self.check(PROMISE_KEPT, is_repeat || ballot >= promised_ballot, || {
+                format!(
+                    "node {node} accepted {index} under {ballot} after promising {promised_ballot}"
+                )
             })?;
         }
         Ok(())
@@ -225,8 +228,10 @@ impl MultiPaxosInvariants {
         let promisers = self.promisers.get(&ballot).copied().unwrap_or_default();
         for slot in [run.first(), run.last()] {
             let voter_range = self.voter_range(slot);
-            let (promise_count, required_count) =
-                (promisers.common(voter_range.voters), voter_range.phase1);
+            let (promise_count, required_count) = (
+                promisers.common(voter_range.voters),
+                voter_range.phase1_size,
+            );
             self.check(QUORUM_PROMISED, promise_count >= required_count, || {
                 format!(
                     "node {node} proposes {slot} under {ballot}, which {promise_count} disks have promised"
@@ -238,9 +243,9 @@ impl MultiPaxosInvariants {
 
     /// No two applications are given different values for the same slot.
     fn check_agreement(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
-        for (index, value) in entry_digests(run) {
-            let existing_value = *self.delivered_values.entry(index).or_insert(value);
-            self.check(AGREEMENT, existing_value == value, || {
+        for (index, value_digest) in entry_digests(run) {
+            let existing_digest = *self.delivered_values.entry(index).or_insert(value_digest);
+            self.check(AGREEMENT, existing_digest == value_digest, || {
                 format!("node {node} delivered a value in slot {index} that differs from an earlier delivery")
             })?;
         }
@@ -249,12 +254,12 @@ impl MultiPaxosInvariants {
 
     /// A value reported to an application is chosen: accepted under one ballot by the disks of a phase 2 quorum.
     fn check_quorum_accepted(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
-        for (index, value) in entry_digests(run) {
-            let ballots = (index, Ballot::ZERO)..(index.next(), Ballot::ZERO);
+        for (index, value_digest) in entry_digests(run) {
+            let slot_keys = (index, Ballot::ZERO)..(index.next(), Ballot::ZERO);
             let voter_range = self.voter_range(index);
-            let is_chosen = self.votes.range(ballots).any(|(_, vote)| {
-                vote.value == value
-                    && vote.acceptors.common(voter_range.voters) >= voter_range.phase2
+            let is_chosen = self.votes.range(slot_keys).any(|(_, vote)| {
+                vote.value == value_digest
+                    && vote.acceptors.common(voter_range.voters) >= voter_range.phase2_size
             });
             self.check(QUORUM_ACCEPTED, is_chosen, || {
                 format!("node {node} delivered slot {index}, which no quorum's disks have accepted")
@@ -301,16 +306,26 @@ impl MultiPaxosInvariants {
             .last_key_value()
             .map(|(index, _)| *index);
         let version = (state.base_ballot.boot, *state.roster_version);
-        if Some(state.chosen) > last_delivered
+        if Some(state.chosen_index) > last_delivered
             || self.compared_versions.insert(node, version) == Some(version)
-            || self.replaced_nodes.contains(&node) && state.group.is_initial_after(state.chosen)
+            || self.replaced_nodes.contains(&node)
+                && state.memberships.is_initial_after(state.chosen_index)
         {
             return Ok(());
         }
-        let (in_force, _) = state.group.as_of(state.chosen);
-        let (_, newest) = state.group.newest();
-        let decided_by = Index(state.chosen.next().0.saturating_sub(self.options.alpha));
-        for (index, members) in [(decided_by, &in_force), (state.chosen, newest)] {
+        let (members_in_force, _) = state.memberships.as_of(state.chosen_index);
+        let (_, newest_members) = state.memberships.newest();
+        let last_effective_entry = Index(
+            state
+                .chosen_index
+                .next()
+                .0
+                .saturating_sub(self.options.alpha),
+        );
+        for (index, members) in [
+            (last_effective_entry, &members_in_force),
+            (state.chosen_index, newest_members),
+        ] {
             let chosen_members = self.memberships.range(..=index).next_back();
             let chosen_members = chosen_members.map(|(_, members)| members.clone());
             self.check(
@@ -433,13 +448,13 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
                     let vote = self.votes.entry((index, *ballot)).or_default();
                     vote.acceptors.add(&self.members, node);
                 }
-                self.note_members(*ballot, run);
+                self.note_chosen_memberships(*ballot, run);
             }
             Record::Kept { ballot, run } => {
-                for (index, value) in entry_digests(run) {
+                for (index, value_digest) in entry_digests(run) {
                     let existing_vote = self.votes.get(&(index, *ballot));
                     let is_repeat = existing_vote.is_some_and(|vote| {
-                        vote.value == value && vote.acceptors.has(&self.members, node)
+                        vote.value == value_digest && vote.acceptors.has(&self.members, node)
                     });
                     self.check(PROMISE_KEPT, is_repeat, || {
                         format!("node {node} keeps {index} under {ballot}, never accepted there")
@@ -478,9 +493,10 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
 
     fn stepped(&mut self, node: NodeId, state: &MultiPaxos) -> Result<(), Violation> {
         debug_assert!(
-            state.slots.base() <= state.delivered_index && state.delivered_index <= state.chosen
+            state.slots.base() <= state.delivered_index
+                && state.delivered_index <= state.chosen_index
         );
-        debug_assert!(state.chosen <= state.slots.last());
+        debug_assert!(state.chosen_index <= state.slots.last());
         self.check_recovered(node, state)?;
         self.check_same_membership(node, state)
     }

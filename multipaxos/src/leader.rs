@@ -69,20 +69,20 @@ pub(crate) struct Leader {
 }
 
 impl Leader {
-    pub(crate) fn new(promises: Box<Promises>, chosen: Index, durable: Lsn) -> Self {
+    pub(crate) fn new(promises: Box<Promises>, chosen_index: Index, durable_lsn: Lsn) -> Self {
         Self {
             windows: Vec::new(),
             pending_proposals: VecDeque::new(),
             is_voter: false,
             promises,
             has_promise_quorum: true,
-            last_allowed: chosen,
-            fill_through: chosen,
+            last_allowed: chosen_index,
+            fill_through: chosen_index,
             membership_index: Index::ZERO,
-            unsynced: Unsynced::new(durable),
-            persisted_index: chosen,
-            last_proposed: chosen,
-            last_recovered: chosen,
+            unsynced: Unsynced::new(durable_lsn),
+            persisted_index: chosen_index,
+            last_proposed: chosen_index,
+            last_recovered: chosen_index,
             // In a single-node group, no other acceptor would set this.
             match_advanced: true,
             unchosen_bytes: 0,
@@ -94,9 +94,9 @@ impl Leader {
     }
 
     /// Whether every proposed slot is chosen and durable on this node, and no request is pending.
-    pub(crate) fn is_idle(&self, chosen: Index) -> bool {
+    pub(crate) fn is_idle(&self, chosen_index: Index) -> bool {
         let last_proposed = self.last_proposed;
-        last_proposed == chosen
+        last_proposed == chosen_index
             && self.persisted_index == last_proposed
             && self.has_promise_quorum
             && self.pending_proposals.is_empty()
@@ -129,13 +129,16 @@ impl Leader {
         // Groups are small, so the quadratic scan is faster than sorting.
         let accepted_indexes = || {
             let voter_windows = self.windows.iter().filter(|window| window.is_voter);
-            let own_durable = self.is_voter.then_some(self.persisted_index);
-            own_durable
+            let own_durable_index = self.is_voter.then_some(self.persisted_index);
+            own_durable_index
                 .into_iter()
                 .chain(voter_windows.map(|window| window.accepted_through))
         };
-        let has_quorum = |reached: &Index| {
-            accepted_indexes().filter(|other| other >= reached).count() >= quorum_size
+        let has_quorum = |candidate_index: &Index| {
+            accepted_indexes()
+                .filter(|accepted_index| accepted_index >= candidate_index)
+                .count()
+                >= quorum_size
         };
         accepted_indexes()
             .filter(has_quorum)
@@ -207,7 +210,7 @@ impl MultiPaxos {
             recovered_runs.push(self.noops(next_slot, last.next()));
         }
         if planted!(self.config.options, HoleFilledWithCommand) {
-            self.plant_commands(&mut recovered_runs);
+            self.plant_commands_in_holes(&mut recovered_runs);
         }
         for run in recovered_runs {
             self.accept_locally(run, effects);
@@ -227,7 +230,7 @@ impl MultiPaxos {
     }
 
     /// A planted bug.
-    fn plant_commands(&self, recovered_runs: &mut [Run]) {
+    fn plant_commands_in_holes(&self, recovered_runs: &mut [Run]) {
         for run in recovered_runs
             .iter_mut()
             .filter(|r| r.kind() == EntryKind::Noop)
@@ -252,19 +255,19 @@ impl MultiPaxos {
         commands: Commands,
         effects: &mut Effects<Self>,
     ) {
-        let (unchosen_bytes_max, hint) =
+        let (unchosen_bytes_max, leader_hint) =
             (self.config.options.unchosen_bytes_max, self.known_leader());
         let Role::Leader(leader) = &mut self.role else {
-            return reject(token, Reason::NotLeader { hint }, effects);
+            return reject(token, Reason::NotLeader { hint: leader_hint }, effects);
         };
-        let bytes = commands.payload_bytes();
-        if leader.unchosen_bytes > 0 && leader.unchosen_bytes + bytes > unchosen_bytes_max {
+        let payload_bytes = commands.payload_bytes();
+        if leader.unchosen_bytes > 0 && leader.unchosen_bytes + payload_bytes > unchosen_bytes_max {
             return reject(token, Reason::Busy, effects);
         }
         if commands.is_empty() {
             return;
         }
-        leader.unchosen_bytes += bytes;
+        leader.unchosen_bytes += payload_bytes;
         let batch_slots_max = self.config.0.options.alpha - 1;
         if commands.count() as u64 <= batch_slots_max {
             leader
@@ -352,11 +355,11 @@ impl MultiPaxos {
         while let Some(PendingProposal::Commands(token, commands)) =
             leader.pending_proposals.front()
         {
-            let (first_slot, count) = (last_slot.next(), commands.count() as u64);
-            if last_slot.0 + count > slot_limit.0 {
+            let (first_slot, command_count) = (last_slot.next(), commands.count() as u64);
+            if last_slot.0 + command_count > slot_limit.0 {
                 break;
             }
-            last_slot.0 += count;
+            last_slot.0 += command_count;
             if let Some(token) = *token {
                 // The event reports only the leader's in-memory state, so it need not wait for the
                 // write.
@@ -378,25 +381,26 @@ impl MultiPaxos {
         let first_slot = leader.last_proposed.next();
         // A batch that exceeds the slots left to this leader never gets slots, and must not block
         // the no-ops.
-        let has_placeable = leader
-            .pending_proposals
-            .front()
-            .is_some_and(|front| match front {
-                PendingProposal::Commands(_, commands) => {
-                    last_slot.0 + commands.count() as u64 <= leader.last_allowed.0
-                }
-                PendingProposal::Members(..) => true,
-            });
-        let needs_noops = leader.fill_through > last_slot && !has_placeable;
+        let next_proposal_fits =
+            leader
+                .pending_proposals
+                .front()
+                .is_some_and(|front| match front {
+                    PendingProposal::Commands(_, commands) => {
+                        last_slot.0 + commands.count() as u64 <= leader.last_allowed.0
+                    }
+                    PendingProposal::Members(..) => true,
+                });
+        let needs_noops = leader.fill_through > last_slot && !next_proposal_fits;
         if !batch.is_empty() {
-            let place = Place {
+            let position = Place {
                 first: first_slot,
                 epoch,
                 ..Place::default()
             };
-            self.accept_locally(batch.place(place), effects);
+            self.accept_locally(batch.place(position), effects);
         }
-        if (has_placeable || needs_noops) && last_slot < slot_limit {
+        if (next_proposal_fits || needs_noops) && last_slot < slot_limit {
             self.accept_change_or_noops(needs_noops, slot_limit, effects);
         }
     }
@@ -420,17 +424,17 @@ impl MultiPaxos {
             return self.accept_locally(noops, effects);
         }
         let is_change =
-            |proposed: &mut PendingProposal| matches!(proposed, PendingProposal::Members(..));
+            |proposal: &mut PendingProposal| matches!(proposal, PendingProposal::Members(..));
         if let Some(PendingProposal::Members(_, members)) =
             leader.pending_proposals.pop_front_if(is_change)
         {
-            let place = Place {
+            let position = Place {
                 first: next_slot,
                 epoch: self.promised.into(),
                 kind: EntryKind::Membership,
                 ..Place::default()
             };
-            self.accept_locally(Run::single(place, &members.to_entry()), effects);
+            self.accept_locally(Run::single(position, &members.to_entry()), effects);
             // More proposals may be queued behind the change.
             self.accept_proposed(effects);
         }
@@ -445,18 +449,22 @@ impl MultiPaxos {
         if !core::mem::take(&mut leader.match_advanced) {
             return;
         }
-        let quorum_size = self.group.current_configuration().quorums.phase2_size();
+        let quorum_size = self
+            .memberships
+            .current_configuration()
+            .quorums
+            .phase2_size();
         // These voters decide only the slots up to the next membership change.
         let quorum_index = leader
             .quorum_accepted_index(quorum_size)
-            .min(self.group.current_configuration_end());
-        if quorum_index <= self.chosen {
+            .min(self.memberships.current_configuration_end());
+        if quorum_index <= self.chosen_index {
             // Reads may have been waiting for promises that have now arrived.
             return self.serve_reads(effects);
         }
         let mut chosen_bytes = 0;
         self.slots
-            .for_each_run(self.chosen.next(), quorum_index, |_, run| {
+            .for_each_run(self.chosen_index.next(), quorum_index, |_, run| {
                 chosen_bytes += run.payload_bytes();
             });
         leader.unchosen_bytes = leader.unchosen_bytes.saturating_sub(chosen_bytes);
@@ -473,7 +481,8 @@ impl MultiPaxos {
     /// Sends each acceptor its missing entries, within its window.
     #[inline]
     fn replicate(&mut self, effects: &mut Effects<Self>) {
-        let (ballot, chosen, promise_lsn) = (self.promised, self.chosen, self.promise_record.lsn());
+        let (ballot, chosen_index, promise_lsn) =
+            (self.promised, self.chosen_index, self.promise_record.lsn());
         let options = &self.config.0.options;
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -481,19 +490,22 @@ impl MultiPaxos {
         for window in &mut leader.windows {
             let mut sent_accept = false;
             window.skip_compacted(self.slots.base());
-            while let Some((from, to)) = window.next_range_to_send(
+            while let Some((first_slot, last_slot)) = window.next_range_to_send(
                 leader.last_proposed,
                 options.inflight_accepts_max,
                 options.inflight_bytes_max,
             ) {
-                let Some(run) = self.slots.gather(from, to, options.append_bytes_max) else {
+                let Some(run) = self
+                    .slots
+                    .gather(first_slot, last_slot, options.append_bytes_max)
+                else {
                     break;
                 };
                 window.on_sent(run.first(), run.last(), run.payload_bytes());
                 let message = Message::Accept {
                     ballot,
                     run,
-                    chosen,
+                    chosen: chosen_index,
                 };
                 // An accept depends on the leader's durable promise, not on its own acceptance,
                 // which counts toward the quorum only after its sync.
@@ -505,15 +517,18 @@ impl MultiPaxos {
                 sent_accept = true;
             }
             if sent_accept {
-                window.announced_chosen = Some(chosen);
+                window.announced_chosen = Some(chosen_index);
             } else if window
                 .announced_chosen
-                .is_none_or(|announced| announced < chosen)
-                && window.accepted_through >= chosen
+                .is_none_or(|announced_index| announced_index < chosen_index)
+                && window.accepted_through >= chosen_index
             {
                 // No accept piggybacks the new chosen index, so send it separately.
-                window.announced_chosen = Some(chosen);
-                let message = Message::Decide { ballot, chosen };
+                window.announced_chosen = Some(chosen_index);
+                let message = Message::Decide {
+                    ballot,
+                    chosen: chosen_index,
+                };
                 effects.send_early(window.peer, message, Early::Authority(promise_lsn));
             }
         }
@@ -544,7 +559,7 @@ impl MultiPaxos {
 
     /// At the end of a heartbeat round, retransmits messages that are presumed lost.
     pub(crate) fn on_leader_round_end(&mut self, effects: &mut Effects<Self>) {
-        let (chosen, heartbeats) = (self.chosen, &self.heartbeats);
+        let (chosen_index, heartbeats) = (self.chosen_index, &self.heartbeats);
         // Without elections there are no heartbeats, so assume that every peer is reachable.
         let has_elections = self.config.options.elections;
         let Role::Leader(leader) = &mut self.role else {
@@ -553,7 +568,7 @@ impl MultiPaxos {
         for window in &mut leader.windows {
             let is_responsive =
                 !has_elections || heartbeats.recent_chosen_index(window.peer).is_some();
-            window.tick(chosen, is_responsive);
+            window.tick(chosen_index, is_responsive);
         }
         // The windows now count chosen slots as accepted, which may complete a quorum for later
         // slots.

@@ -66,7 +66,7 @@ pub(crate) struct Lease {
     /// Whether a `Confirm` round is due even if no read is pending.
     pub(crate) renewal_due: bool,
     /// Whether the lease was given up. This ballot then serves no more lease reads.
-    released: bool,
+    is_released: bool,
 }
 
 impl Lease {
@@ -78,7 +78,7 @@ impl Lease {
         now: Time,
         trusted_duration: Option<Duration>,
     ) -> bool {
-        let requests_lease = trusted_duration.is_some() && !self.released;
+        let requests_lease = trusted_duration.is_some() && !self.is_released;
         if requests_lease {
             // Forget requests whose lease would already have expired if it were granted now.
             while let (Some((_, started_at)), Some(trusted_duration)) =
@@ -108,7 +108,7 @@ impl Lease {
 
     pub(crate) fn give_up(&mut self) {
         *self = Self {
-            released: true,
+            is_released: true,
             ..Self::default()
         };
     }
@@ -139,8 +139,9 @@ impl MultiPaxos {
         ballot: Ballot,
         requested_nanos: u64,
     ) -> bool {
-        let lease = self.config.options.lease.unwrap_or_default();
-        let is_within_limit = requested_nanos > 0 && Duration::from_nanos(requested_nanos) <= lease;
+        let lease_duration = self.config.options.lease.unwrap_or_default();
+        let is_within_limit =
+            requested_nanos > 0 && Duration::from_nanos(requested_nanos) <= lease_duration;
         if is_within_limit {
             self.grant(now, ballot);
         }
@@ -148,10 +149,10 @@ impl MultiPaxos {
     }
 
     fn grant(&mut self, now: Time, holder: Ballot) {
-        if let Some(lease) = self.config.options.lease
+        if let Some(lease_duration) = self.config.options.lease
             && holder != Ballot::ZERO
         {
-            let expires_at = now + lease;
+            let expires_at = now + lease_duration;
             self.lease_grant = Some(Grant { holder, expires_at });
         }
     }
@@ -174,15 +175,15 @@ impl MultiPaxos {
 
     /// The lease duration to request, in nanoseconds. Zero if leases are disabled.
     pub(crate) fn requested_lease_nanos(&self) -> u64 {
-        let lease = self.config.options.lease.unwrap_or_default();
-        u64::try_from(lease.as_nanos()).unwrap_or(u64::MAX)
+        let lease_duration = self.config.options.lease.unwrap_or_default();
+        u64::try_from(lease_duration.as_nanos()).unwrap_or(u64::MAX)
     }
 
     /// Schedules a lease renewal for the next `Confirm` round.
     pub(crate) fn renew_lease(&mut self) {
         let is_enabled = self.config.options.lease.is_some();
         if let Role::Leader(leader) = &mut self.role {
-            leader.lease.renewal_due = is_enabled && !leader.lease.released;
+            leader.lease.renewal_due = is_enabled && !leader.lease.is_released;
         }
     }
 }

@@ -41,7 +41,7 @@ pub struct MultiPaxos {
     // Durable: the acceptor.
     /// The highest promised ballot. Lower ballots are rejected.
     pub(crate) promised: Ballot,
-    /// Invariant: no ballot here exceeds `promised`, and the values up to `chosen` are the chosen
+    /// Invariant: no ballot here exceeds `promised`, and the values up to `chosen_index` are the chosen
     /// ones.
     pub(crate) slots: Slots,
     /// The newest snapshot.
@@ -50,16 +50,16 @@ pub struct MultiPaxos {
     pub(crate) wal_marks: IgnoredInEq<crate::reclaim::WalMarks>,
 
     // Volatile: the replica.
-    /// The memberships chosen up to `chosen`. Shared between the clones that a model checker makes.
-    pub(crate) group: Arc<MembershipHistory>,
+    /// The memberships chosen up to `chosen_index`. Shared between the clones that a model checker makes.
+    pub(crate) memberships: Arc<MembershipHistory>,
     /// `None` if the driver has not supplied this node's disk ID.
     pub(crate) own_disk: IgnoredInEq<Option<OwnDisk>>,
     /// The first known membership that lists this disk; zero for an initial member. `None` while
     /// the membership lists this node with another disk, or this disk is not admitted yet.
     pub(crate) admitted_at: Option<Index>,
-    /// Counts the changes of `group` and `own_disk`, so that a driver notices them cheaply.
+    /// Counts the changes of `memberships` and `own_disk`, so that a driver notices them cheaply.
     pub(crate) roster_version: IgnoredInEq<u64>,
-    /// `group` has changed in this batch.
+    /// `memberships` has changed in this batch.
     pub(crate) membership_changed: bool,
     /// A configuration decided its last slot in this batch.
     pub(crate) configuration_ended: bool,
@@ -71,12 +71,12 @@ pub struct MultiPaxos {
     pub(crate) own_membership_index: Index,
     pub(crate) snapshot_transfers: Vec<crate::snapshot::SnapshotTransfer>,
     /// Invariant: base ≤ delivered ≤ chosen ≤ last slot held.
-    pub(crate) chosen: Index,
+    pub(crate) chosen_index: Index,
     /// Highest slot delivered to the application.
     pub(crate) delivered_index: Index,
     /// The last record that replaced a slot's value with another, and whether it is durable.
     pub(crate) overwrite_record: Since,
-    /// The value of `chosen` that was last written to the log.
+    /// The value of `chosen_index` that was last written to the log.
     pub(crate) chosen_recorded: Index,
     /// The chosen index announced by the owner of the promised ballot.
     pub(crate) leader_chosen: Index,
@@ -96,7 +96,7 @@ pub struct MultiPaxos {
     pub(crate) promise_record: Since,
     pub(crate) role: Role,
     /// The ballot of the leader that this node follows; zero when it knows none.
-    pub(crate) leader: Ballot,
+    pub(crate) leader_ballot: Ballot,
     /// The leadership last reported to the application.
     pub(crate) reported_leader: Option<(Ballot, Option<NodeId>)>,
     pub(crate) heartbeats: HeartbeatState,
@@ -155,7 +155,7 @@ impl Protocol for MultiPaxos {
         // A leader's unchosen entries have their own limit. A follower that is catching up accepts
         // any number of slots beyond the gap.
         let evictable_through = match self.role {
-            Role::Leader(_) => self.chosen,
+            Role::Leader(_) => self.chosen_index,
             _ => self.slots.last(),
         };
         self.slots.evict(evictable_through, effects.durable());
@@ -193,9 +193,9 @@ impl MultiPaxos {
             Message::Prepare {
                 ballot,
                 after,
-                released,
+                released: released_ballot,
             } => {
-                if self.admitted_at.is_some() && self.may_promise(now, ballot, released) {
+                if self.admitted_at.is_some() && self.may_promise(now, ballot, released_ballot) {
                     self.on_prepare(from, ballot, after, effects);
                 }
             }
@@ -218,16 +218,16 @@ impl MultiPaxos {
             Message::Confirm {
                 ballot,
                 round,
-                lease,
+                lease: lease_nanos,
             } => {
-                self.on_confirm(now, from, (ballot, round, lease), effects);
+                self.on_confirm(now, from, (ballot, round, lease_nanos), effects);
             }
             Message::Confirmed {
                 ballot,
                 round,
-                granted,
+                granted: is_lease_granted,
             } => {
-                self.on_confirmed(from, (ballot, round, granted), effects);
+                self.on_confirmed(from, (ballot, round, is_lease_granted), effects);
             }
             Message::Succeed { ballot } => self.on_succeed(now, from, ballot, effects),
             Message::Heartbeat { round } => self.on_heartbeat(from, round, effects),

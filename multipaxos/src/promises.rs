@@ -14,7 +14,7 @@ struct AcceptorPromise {
     /// The last slot that the acceptor has reported.
     reported_through: Index,
     /// Whether all pages have arrived. Only then does the promise count.
-    complete: bool,
+    is_complete: bool,
 }
 
 /// The promises for one ballot, excluding the candidate's own.
@@ -32,29 +32,37 @@ pub(crate) struct Promises {
 }
 
 impl Promises {
-    /// Starts with no acceptors. All slots up to `chosen` are already known.
-    pub(crate) const fn new(chosen: Index, released_ballot: Ballot) -> Self {
+    /// Starts with no acceptors. All slots up to `chosen_index` are already known.
+    pub(crate) const fn new(chosen_index: Index, released_ballot: Ballot) -> Self {
         Self {
             acceptors: Vec::new(),
             released_ballot,
-            highest_accepted: Slots::with_base(chosen, Epoch::ZERO),
+            highest_accepted: Slots::with_base(chosen_index, Epoch::ZERO),
             best_ballot: Ballot::ZERO,
             own_merged_through: IgnoredInEq(None),
         }
     }
 
-    /// Tracks every voter except `node` that decides a slot after `chosen`. Forgets the promise of
+    /// Tracks every voter except `node` that decides a slot after `chosen_index`. Forgets the promise of
     /// a node that is no longer a voter: it may return with a new disk that has promised nothing.
-    pub(crate) fn sync_members(&mut self, group: &MembershipHistory, node: NodeId, chosen: Index) {
-        let voters: Vec<NodeId> = group.voters().filter(|voter| *voter != node).collect();
+    pub(crate) fn sync_members(
+        &mut self,
+        memberships: &MembershipHistory,
+        node: NodeId,
+        chosen_index: Index,
+    ) {
+        let voters: Vec<NodeId> = memberships
+            .voters()
+            .filter(|voter| *voter != node)
+            .collect();
         self.acceptors
             .retain(|acceptor| voters.contains(&acceptor.peer));
         for peer in voters {
             if self.acceptors.iter().all(|acceptor| acceptor.peer != peer) {
                 self.acceptors.push(AcceptorPromise {
                     peer,
-                    reported_through: chosen,
-                    complete: false,
+                    reported_through: chosen_index,
+                    is_complete: false,
                 });
             }
         }
@@ -70,18 +78,21 @@ impl Promises {
 
     /// The nodes whose promises are incomplete, with the last slot that each has reported.
     pub(crate) fn incomplete_acceptors(&self) -> impl Iterator<Item = (NodeId, Index)> + '_ {
-        let incomplete = self.acceptors.iter().filter(|acceptor| !acceptor.complete);
-        incomplete.map(|acceptor| (acceptor.peer, acceptor.reported_through))
+        let incomplete_acceptors = self
+            .acceptors
+            .iter()
+            .filter(|acceptor| !acceptor.is_complete);
+        incomplete_acceptors.map(|acceptor| (acceptor.peer, acceptor.reported_through))
     }
 
     /// Whether the complete promises, plus `own_promise`, form a phase 1 quorum in every
     /// configuration that decides an unchosen slot.
     pub(crate) fn has_all_quorums(
         &self,
-        group: &MembershipHistory,
+        memberships: &MembershipHistory,
         own_promise: Option<NodeId>,
     ) -> bool {
-        group
+        memberships
             .active()
             .iter()
             .all(|c| self.is_quorum(c, own_promise))
@@ -94,7 +105,7 @@ impl Promises {
     ) -> bool {
         configuration.has_enough(configuration.quorums.phase1_size(), |voter| {
             let has_promised =
-                |acceptor: &AcceptorPromise| acceptor.peer == voter && acceptor.complete;
+                |acceptor: &AcceptorPromise| acceptor.peer == voter && acceptor.is_complete;
             own_promise == Some(voter) || self.acceptors.iter().any(has_promised)
         })
     }
@@ -105,20 +116,20 @@ impl Promises {
         &mut self,
         from: NodeId,
         page: &Page,
-        chosen: Index,
+        chosen_index: Index,
     ) -> Option<PageOutcome> {
         let acceptor = self
             .acceptors
             .iter_mut()
             .find(|acceptor| acceptor.peer == from)?;
         if page.through < acceptor.reported_through
-            || page.after > acceptor.reported_through.max(chosen)
+            || page.after > acceptor.reported_through.max(chosen_index)
         {
             return None;
         }
         let has_advanced = page.through > acceptor.reported_through;
         acceptor.reported_through = page.through;
-        acceptor.complete |= page.last;
+        acceptor.is_complete |= page.last;
         Some(match (page.last, has_advanced) {
             (true, _) => PageOutcome::Complete,
             (false, true) => PageOutcome::AskAfter(page.through),

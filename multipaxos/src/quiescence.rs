@@ -62,7 +62,7 @@ impl MultiPaxos {
     /// Wakes this node for an incoming message. Heartbeat responses and the current leader's read
     /// and lease confirmations wake no node, and heartbeats do not wake a follower here.
     pub(crate) fn unquiesce_on_message(&mut self, message: &Message, effects: &mut Effects<Self>) {
-        let promised = self.promised;
+        let promised_ballot = self.promised;
         match &mut self.role {
             Role::Leader(_) => match message {
                 Message::Alive { .. } | Message::Confirmed { .. } => {}
@@ -70,7 +70,7 @@ impl MultiPaxos {
             },
             _ => match message {
                 Message::Alive { .. } | Message::Heartbeat { .. } => {}
-                Message::Confirm { ballot, .. } if *ballot == promised => {}
+                Message::Confirm { ballot, .. } if *ballot == promised_ballot => {}
                 _ => {
                     self.wake_follower(effects);
                 }
@@ -97,7 +97,7 @@ impl MultiPaxos {
                 let round = rest::offer(self.heartbeats.round);
                 effects.send(unreachable_node, self.heartbeat_message(round));
             }
-        } else if self.leader.node == unreachable_node {
+        } else if self.leader_ballot.node == unreachable_node {
             self.wake_follower(effects);
         }
     }
@@ -107,7 +107,7 @@ impl MultiPaxos {
 impl MultiPaxos {
     /// Whether the group may quiesce without this acceptor.
     fn is_unresponsive(&self, window: &Window) -> bool {
-        self.group.is_voter(window.peer) && !self.is_responsive(window.peer)
+        self.memberships.is_voter(window.peer) && !self.is_responsive(window.peer)
     }
 
     /// Whether every responsive member is up to date and nothing is in flight.
@@ -116,8 +116,9 @@ impl MultiPaxos {
             return false;
         };
         let mut windows = leader.windows.iter();
-        leader.is_idle(self.chosen)
-            && windows.all(|window| window.is_idle(self.chosen) || self.is_unresponsive(window))
+        leader.is_idle(self.chosen_index)
+            && windows
+                .all(|window| window.is_idle(self.chosen_index) || self.is_unresponsive(window))
     }
 
     /// Called at the start of a heartbeat round. Returns whether its heartbeats offer to quiesce.
@@ -129,7 +130,7 @@ impl MultiPaxos {
             return false;
         };
         let is_idle =
-            !self.group.is_changing() && self.snapshot_transfers.is_empty() && self.is_idle();
+            !self.memberships.is_changing() && self.snapshot_transfers.is_empty() && self.is_idle();
         let Role::Leader(leader) = &mut self.role else {
             return false;
         };
@@ -145,16 +146,16 @@ impl MultiPaxos {
             return;
         };
         let (quiescence, windows) = (leader.quiescence, &leader.windows);
-        let accepts = |window: &Window| quiescence.counts(window.accepted_quiesce_round);
-        let has_accepted = |node| windows.iter().any(|w| w.peer == node && accepts(w));
-        let mut active = self.group.active().iter();
-        let is_agreed = windows
+        let accepts_offer = |window: &Window| quiescence.counts(window.accepted_quiesce_round);
+        let has_accepted = |node| windows.iter().any(|w| w.peer == node && accepts_offer(w));
+        let mut configurations = self.memberships.active().iter();
+        let all_accept = windows
             .iter()
-            .all(|w| accepts(w) || self.is_unresponsive(w))
-            && active.all(|configuration| {
+            .all(|w| accepts_offer(w) || self.is_unresponsive(w))
+            && configurations.all(|configuration| {
                 configuration.can_decide(|node| node == self.config.node || has_accepted(node))
             });
-        if quiescence.is_resting() || !is_agreed || !self.is_idle() {
+        if quiescence.is_resting() || !all_accept || !self.is_idle() {
             return;
         }
         // While quiesced, a node counts as reachable if it accepted and has not been reported
@@ -169,7 +170,7 @@ impl MultiPaxos {
     /// Handles the quiescence part of a follower's response to heartbeat `round`.
     pub(crate) fn on_quiesce_response(
         &mut self,
-        (from, round, accepts): (NodeId, u64, bool),
+        (from, round, accepts_offer): (NodeId, u64, bool),
         effects: &mut Effects<Self>,
     ) {
         let Role::Leader(leader) = &mut self.role else {
@@ -178,7 +179,7 @@ impl MultiPaxos {
         if !leader.quiescence.counts(round) {
             return;
         }
-        if accepts {
+        if accepts_offer {
             if let Some(window) = leader.window(from) {
                 window.accepted_quiesce_round = window.accepted_quiesce_round.max(round);
             }
@@ -221,15 +222,15 @@ impl MultiPaxos {
         effects: &mut Effects<Self>,
     ) -> bool {
         let follows_sender = matches!(self.role, Role::Follower)
-            && self.leader == self.promised
-            && self.leader.node == from;
+            && self.leader_ballot == self.promised
+            && self.leader_ballot.node == from;
         // Only unchosen slots of the current ballot matter. Those of earlier ballots are obsolete.
         let is_up_to_date = self
             .slots
-            .first_slot_with_ballot(self.promised, self.chosen.next())
+            .first_slot_with_ballot(self.promised, self.chosen_index.next())
             .is_none()
-            && self.leader_chosen <= self.chosen
-            && self.peer_ahead.0 <= self.chosen
+            && self.leader_chosen <= self.chosen_index
+            && self.peer_ahead.0 <= self.chosen_index
             && self.pending_ack.is_none();
         if self.quiesce_after_rounds.is_none() || !follows_sender || !is_up_to_date {
             return false;
@@ -253,7 +254,7 @@ impl MultiPaxos {
         round: u64,
         effects: &mut Effects<Self>,
     ) {
-        if self.leader.node == from
+        if self.leader_ballot.node == from
             && self
                 .quiesced_round
                 .is_some_and(|accepted_round| round > accepted_round)

@@ -35,21 +35,24 @@ pub(crate) struct Reads {
     confirmed_round: u64,
     /// Whether to start another round because the latest may be lost. A response to either counts.
     must_repeat: bool,
-    waiting: VecDeque<PendingRead>,
+    pending_reads: VecDeque<PendingRead>,
 }
 
 impl Reads {
     pub(crate) fn take_all(&mut self) -> Vec<Token> {
-        self.waiting.drain(..).map(|read| read.token).collect()
+        self.pending_reads
+            .drain(..)
+            .map(|read| read.token)
+            .collect()
     }
 
     pub(crate) fn cancel(&mut self, token: Token) {
-        self.waiting.retain(|read| read.token != token);
+        self.pending_reads.retain(|read| read.token != token);
     }
 
     /// Whether no read is pending.
     pub(crate) fn is_idle(&self) -> bool {
-        self.waiting.is_empty()
+        self.pending_reads.is_empty()
     }
 
     /// Schedules another round if a read is still unconfirmed, in case responses were lost. Reads
@@ -58,19 +61,22 @@ impl Reads {
     pub(crate) fn retry_unconfirmed(&mut self) {
         let is_unconfirmed =
             |read: &PendingRead| read.round.is_some_and(|round| round > self.confirmed_round);
-        self.must_repeat = self.waiting.iter().any(is_unconfirmed);
+        self.must_repeat = self.pending_reads.iter().any(is_unconfirmed);
     }
 
     /// Starts a round if a new read needs one, a retry is due, or the lease is to be renewed.
     #[inline]
     fn begin_round(&mut self, renews_lease: bool) -> Option<u64> {
         let must_repeat = core::mem::take(&mut self.must_repeat);
-        let has_new_reads = self.waiting.back().is_some_and(|read| read.round.is_none());
+        let has_new_reads = self
+            .pending_reads
+            .back()
+            .is_some_and(|read| read.round.is_none());
         if !has_new_reads && !must_repeat && !renews_lease {
             return None;
         }
         self.round += 1;
-        for read in &mut self.waiting {
+        for read in &mut self.pending_reads {
             read.round.get_or_insert(self.round);
         }
         Some(self.round)
@@ -88,25 +94,29 @@ impl Leader {
     /// Whether all entries recovered from earlier ballots are chosen, and quorums of all later
     /// configurations have promised. Until then, an earlier leader may have acknowledged entries
     /// that this one does not know.
-    const fn has_finished_recovery(&self, chosen: Index) -> bool {
-        chosen.0 >= self.last_recovered.0 && self.has_promise_quorum
+    const fn has_finished_recovery(&self, chosen_index: Index) -> bool {
+        chosen_index.0 >= self.last_recovered.0 && self.has_promise_quorum
     }
 }
 
 impl MultiPaxos {
     pub(crate) fn on_read(&mut self, now: Time, token: Token, effects: &mut Effects<Self>) {
-        let (hint, index) = (self.known_leader(), self.chosen);
+        let (leader_hint, index) = (self.known_leader(), self.chosen_index);
         let trusted_duration = self.config.options.lease_trusted();
         let Role::Leader(leader) = &mut self.role else {
-            return reject(Some(token), Reason::NotLeader { hint }, effects);
+            return reject(
+                Some(token),
+                Reason::NotLeader { hint: leader_hint },
+                effects,
+            );
         };
         if leader.has_finished_recovery(index) && leader.lease.is_valid(now, trusted_duration) {
-            let ready = Event::ReadReady { token, index };
-            return effects.emit_early(ready, Early::LeaseHolds);
+            let ready_event = Event::ReadReady { token, index };
+            return effects.emit_early(ready_event, Early::LeaseHolds);
         }
         leader
             .reads
-            .waiting
+            .pending_reads
             .push_back(PendingRead { token, round: None });
     }
 
@@ -142,20 +152,20 @@ impl MultiPaxos {
     pub(crate) fn on_confirmed(
         &mut self,
         from: NodeId,
-        (ballot, round, granted): (Ballot, u64, bool),
+        (ballot, round, is_lease_granted): (Ballot, u64, bool),
         effects: &mut Effects<Self>,
     ) {
-        let promised = self.promised;
+        let promised_ballot = self.promised;
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         let latest_round = leader.reads.round;
-        if ballot == promised
+        if ballot == promised_ballot
             && round <= latest_round
             && let Some(window) = leader.window(from)
         {
             window.confirmed_round = window.confirmed_round.max(round);
-            if granted {
+            if is_lease_granted {
                 window.granted_round = window.granted_round.max(round);
             }
             self.confirm_reads(effects);
@@ -172,7 +182,7 @@ impl MultiPaxos {
         // Require a phase 2 quorum in every configuration that decides an unchosen slot, since a
         // new leader needs promises from those configurations.
         let quorum_round = |round_of: fn(&Window) -> u64| {
-            let rounds = self.group.active().iter().map(|configuration| {
+            let rounds = self.memberships.active().iter().map(|configuration| {
                 let voter_round = |window: &Window| {
                     configuration
                         .contains(window.peer)
@@ -198,25 +208,25 @@ impl MultiPaxos {
 
     #[inline]
     pub(crate) fn serve_reads(&mut self, effects: &mut Effects<Self>) {
-        let chosen = self.chosen;
+        let chosen_index = self.chosen_index;
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        if !leader.has_finished_recovery(chosen) {
+        if !leader.has_finished_recovery(chosen_index) {
             return;
         }
         let reads = &mut leader.reads;
-        while let Some(read) = reads.waiting.front()
+        while let Some(read) = reads.pending_reads.front()
             && read
                 .round
                 .is_some_and(|round| round <= reads.confirmed_round)
         {
-            // Read at the current `chosen`. The oldest configuration that was asked may no longer
+            // Read at the current `chosen_index`. The oldest configuration that was asked may no longer
             // be active, but then all its slots are chosen.
-            let (token, index) = (read.token, chosen);
+            let (token, index) = (read.token, chosen_index);
             // No need to wait for the local disk: chosen entries are durable on a quorum.
             effects.emit_early(Event::ReadReady { token, index }, Early::QuorumHolds);
-            reads.waiting.pop_front();
+            reads.pending_reads.pop_front();
         }
     }
 }

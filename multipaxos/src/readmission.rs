@@ -51,14 +51,19 @@ impl MultiPaxos {
     /// Rejects `next_members` if it adds a node whose blank disk could be mistaken for its previous disk.
     /// Requires that no other change is pending.
     pub(crate) fn check_added_nodes(&self, next_members: &Membership) -> Result<(), Reason> {
-        let (current_nodes, next_nodes) = (self.group.newest().1.nodes(), next_members.nodes());
+        let (current_nodes, next_nodes) =
+            (self.memberships.newest().1.nodes(), next_members.nodes());
         // Without elections there are no heartbeats, and no node reports anything.
         if !self.config.options.elections || next_nodes.is_subset(&current_nodes) {
             return Ok(());
         }
-        let forgotten_through = self.group.forgotten_through();
+        let forgotten_through = self.memberships.forgotten_through();
         let initial_members = forgotten_through.map(|last_slot| (&self.config.members, last_slot));
-        for (members, last_slot) in self.group.earlier_memberships().chain(initial_members) {
+        for (members, last_slot) in self
+            .memberships
+            .earlier_memberships()
+            .chain(initial_members)
+        {
             let voters = voter_ids(members);
             if voters
                 .iter()
@@ -81,8 +86,8 @@ impl MultiPaxos {
             return Ok(());
         };
         let uninformed_nodes = self.uninformed_nodes(&current_nodes, &next_nodes, last_slot);
-        let voters = &uninformed_nodes | &voter_ids(self.group.newest().1);
-        let known_memberships = self.group.history().map(|(_, members)| members);
+        let voters = &uninformed_nodes | &voter_ids(self.memberships.newest().1);
+        let known_memberships = self.memberships.history().map(|(_, members)| members);
         let is_readmission = known_memberships
             .chain([&self.config.members])
             .any(|members| {
@@ -111,22 +116,22 @@ impl MultiPaxos {
         last_slot: Index,
     ) -> BTreeSet<NodeId> {
         let mut remaining_nodes = current_nodes.intersection(next_nodes);
-        let ballot =
+        let required_promise =
             match remaining_nodes.all(|node| self.is_informed(*node, Ballot::ZERO, last_slot)) {
                 // No remaining member can still lead with that configuration, so no promise is needed.
                 true => Ballot::ZERO,
                 false => self.promised,
             };
         let is_informed_member = |node: &NodeId| {
-            current_nodes.contains(node) && self.is_informed(*node, ballot, last_slot)
+            current_nodes.contains(node) && self.is_informed(*node, required_promise, last_slot)
         };
-        let uninformed = next_nodes.iter().filter(|node| !is_informed_member(node));
-        uninformed.copied().collect()
+        let uninformed_nodes = next_nodes.iter().filter(|node| !is_informed_member(node));
+        uninformed_nodes.copied().collect()
     }
 
     /// Whether `node` has promised `ballot`, and knows everything up to `last_slot` as chosen.
     fn is_informed(&self, node: NodeId, ballot: Ballot, last_slot: Index) -> bool {
-        let last_slot = last_slot.max(self.group.admission_index(node));
+        let last_slot = last_slot.max(self.memberships.admission_index(node));
         node == self.config.node || self.heartbeats.has_reported(node, ballot, last_slot)
     }
 

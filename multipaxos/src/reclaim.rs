@@ -37,23 +37,23 @@ pub(crate) struct WalMarks {
 impl WalMarks {
     /// Notes that the newest record, `lsn`, holds slots up to `last_slot`.
     #[inline]
-    pub(crate) fn record_write(&mut self, lsn: Lsn, last_slot: Index, bytes: usize) {
-        self.bytes_since_mark += bytes;
+    pub(crate) fn record_write(&mut self, lsn: Lsn, last_slot: Index, payload_bytes: usize) {
+        self.bytes_since_mark += payload_bytes;
         let exceeds_interval = |(mark_lsn, _): &(Lsn, Index)| {
             self.bytes_since_mark > MARK_INTERVAL_BYTES
                 || mark_lsn.0 + MARK_INTERVAL_RECORDS <= lsn.0
         };
         // In a long log, additional marks would only displace the older ones.
-        let is_due = last_slot.0 >= self.latest_mark_start.0 + MARK_INTERVAL_SLOTS
+        let is_mark_due = last_slot.0 >= self.latest_mark_start.0 + MARK_INTERVAL_SLOTS
             || (self.marks.back().is_some_and(exceeds_interval)
                 && self.marks.len() < MARKS_MAX / 4);
         match self.marks.back_mut() {
             // No new mark is needed if an earlier record must be retained as long, or nearly as
             // long.
             Some((_, marked_index)) if *marked_index >= last_slot => {}
-            Some((_, marked_index)) if !is_due => *marked_index = last_slot,
+            Some((_, marked_index)) if !is_mark_due => *marked_index = last_slot,
             _ => {
-                (self.latest_mark_start, self.bytes_since_mark) = (last_slot, bytes);
+                (self.latest_mark_start, self.bytes_since_mark) = (last_slot, payload_bytes);
                 self.marks.push_back((lsn, last_slot));
                 if self.marks.len() > MARKS_MAX {
                     let pairs = self.marks.make_contiguous().chunks(2);
@@ -71,9 +71,13 @@ impl WalMarks {
         earlier_mark.map_or(Index::ZERO, |(_, last_slot)| *last_slot)
     }
 
-    /// A lower bound on the records that hold slots beyond `base`. `None` if there are none.
-    fn oldest_needed_lsn(&mut self, base: Index) -> Option<Lsn> {
-        while self.marks.pop_front_if(|(_, last)| *last <= base).is_some() {}
+    /// A lower bound on the records that hold slots beyond `base_slot`. `None` if there are none.
+    fn oldest_needed_lsn(&mut self, base_slot: Index) -> Option<Lsn> {
+        while self
+            .marks
+            .pop_front_if(|(_, last_slot)| *last_slot <= base_slot)
+            .is_some()
+        {}
         self.marks.front().map(|(lsn, _)| *lsn)
     }
 }

@@ -25,16 +25,16 @@ use consensus_core::{
 };
 
 impl MultiPaxos {
-    /// Marks all slots up to `chosen` as chosen, and applies the membership entries among them.
+    /// Marks all slots up to `chosen_index` as chosen, and applies the membership entries among them.
     #[inline]
-    pub(crate) fn mark_chosen_through(&mut self, chosen: Index) {
-        let first_slot = self.chosen.next();
-        self.chosen = chosen;
-        let (group, options) = (&mut self.group, &self.config.0.options);
+    pub(crate) fn mark_chosen_through(&mut self, chosen_index: Index) {
+        let first_slot = self.chosen_index.next();
+        self.chosen_index = chosen_index;
+        let (memberships, options) = (&mut self.memberships, &self.config.0.options);
         let mut has_changed = false;
         self.slots
-            .for_each_membership(first_slot, chosen, |entry_index, members| {
-                Arc::make_mut(group).record_membership(entry_index, members, options);
+            .for_each_membership(first_slot, chosen_index, |entry_index, members| {
+                Arc::make_mut(memberships).record_membership(entry_index, members, options);
                 has_changed = true;
             });
         if has_changed {
@@ -42,7 +42,7 @@ impl MultiPaxos {
             (self.membership_changed, self.handover_index) = (true, None);
             self.update_admission();
         }
-        if self.group.current_configuration_end() <= chosen {
+        if self.memberships.current_configuration_end() <= chosen_index {
             self.end_configuration();
         }
     }
@@ -50,15 +50,20 @@ impl MultiPaxos {
     /// Switches to the next configuration after the current one has decided its last slot.
     #[cold]
     fn end_configuration(&mut self) {
-        let former_voters = self.group.current_configuration().quorums.members().clone();
-        Arc::make_mut(&mut self.group).retire_configurations(self.chosen);
+        let former_voters = self
+            .memberships
+            .current_configuration()
+            .quorums
+            .members()
+            .clone();
+        Arc::make_mut(&mut self.memberships).retire_configurations(self.chosen_index);
         (self.membership_changed, self.configuration_ended) = (true, true);
         self.update_admission();
-        let next_configuration = self.group.current_configuration();
+        let next_configuration = self.memberships.current_configuration();
         // Without elections there are no heartbeats, and thus no progress reports.
         let has_heartbeats = self.config.options.elections;
         // A leader that removed itself responds to the operator even if it no longer leads.
-        let has_left = self.own_membership_index == self.group.newest().0
+        let has_left = self.own_membership_index == self.memberships.newest().0
             && !next_configuration.contains(self.config.node);
         let should_respond = matches!(self.role, Role::Leader(_)) || has_left;
         if has_heartbeats
@@ -78,7 +83,7 @@ impl MultiPaxos {
         let Some(handover_index) = self.handover_index else {
             return;
         };
-        let (node, configuration) = (self.config.node, self.group.current_configuration());
+        let (node, configuration) = (self.config.node, self.memberships.current_configuration());
         let has_all_slots = |voter| {
             voter == node || self.heartbeats.highest_reported_chosen(voter) >= handover_index
         };
@@ -86,8 +91,8 @@ impl MultiPaxos {
             return;
         }
         self.handover_index = None;
-        if !self.group.is_changing() {
-            let (index, members) = self.group.reported_membership();
+        if !self.memberships.is_changing() {
+            let (index, members) = self.memberships.reported_membership();
             // Waits for pending writes, because this node counted its own disk.
             effects.emit(Event::MembersChanged { index, members });
         }
@@ -97,49 +102,53 @@ impl MultiPaxos {
     #[cold]
     pub(crate) fn on_membership_changed(&mut self, effects: &mut Effects<Self>) {
         self.membership_changed = false;
-        let has_ended = core::mem::take(&mut self.configuration_ended);
+        let configuration_ended = core::mem::take(&mut self.configuration_ended);
         // Record the chosen index: a restarted node that forgot the change would ask the old
         // members, which may be gone. A disk that joined later must not forget its admission,
         // because the leader promotes it based on its report.
-        if self.group.is_changing() && !has_ended && !self.has_joined() {
+        if self.memberships.is_changing() && !configuration_ended && !self.has_joined() {
             self.record_chosen(effects);
         } else {
             // The old members may also have new disks by then. The record is forced, so that a
             // leader can rely on the chosen index that this node reports.
-            self.chosen_recorded = self.chosen;
-            let through = self.chosen;
+            self.chosen_recorded = self.chosen_index;
+            let through = self.chosen_index;
             effects.persist(Record::Chosen { through });
         }
         self.heartbeats.writes.membership_record = Since::new(effects.last(), effects.durable());
-        let nodes = self.group.nodes();
+        let nodes = self.memberships.nodes();
         self.heartbeats.sync_members(&nodes, self.config.node);
         // A transfer to a removed node would pin slots and keep the group from quiescing.
         self.snapshot_transfers
             .retain(|transfer| nodes.contains(&transfer.to));
         self.sync_acceptors();
         self.send_prepares(effects);
-        if self.handover_index.is_some() && !self.group.is_changing() {
+        if self.handover_index.is_some() && !self.memberships.is_changing() {
             // The change was already announced, with the outgoing voters, when it was chosen.
             return self.try_complete_handover(effects);
         }
-        let (index, members) = self.group.reported_membership();
+        let (index, members) = self.memberships.reported_membership();
         // A chosen entry is durable on a quorum.
         effects.emit_early(Event::MembersChanged { index, members }, Early::QuorumHolds);
     }
 
     /// A leader keeps one window for every member, and asks new voters for their promises.
     pub(crate) fn sync_acceptors(&mut self) {
-        let (node, chosen) = (self.config.node, self.chosen);
-        let nodes = self.group.nodes();
+        let (node, chosen_index) = (self.config.node, self.chosen_index);
+        let nodes = self.memberships.nodes();
         match &mut self.role {
             Role::Follower => {}
-            Role::Candidate(promises) => promises.sync_members(&self.group, node, chosen),
+            Role::Candidate(promises) => {
+                promises.sync_members(&self.memberships, node, chosen_index)
+            }
             Role::Leader(leader) => {
-                leader.promises.sync_members(&self.group, node, chosen);
+                leader
+                    .promises
+                    .sync_members(&self.memberships, node, chosen_index);
                 leader.windows.retain(|window| nodes.contains(&window.peer));
                 for peer in nodes.into_iter().filter(|peer| *peer != node) {
                     if leader.window(peer).is_none() {
-                        leader.windows.push(Window::new(peer, chosen));
+                        leader.windows.push(Window::new(peer, chosen_index));
                     }
                 }
                 leader.windows.sort_by_key(|window| window.peer);
@@ -155,23 +164,25 @@ impl MultiPaxos {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let next_configuration = self.group.current_configuration();
+        let next_configuration = self.memberships.current_configuration();
         for window in &mut leader.windows {
             window.is_voter = next_configuration.contains(window.peer);
         }
         leader.is_voter = next_configuration.contains(node);
-        leader.has_promise_quorum = leader.promises.has_all_quorums(&self.group, Some(node))
+        leader.has_promise_quorum = leader
+            .promises
+            .has_all_quorums(&self.memberships, Some(node))
             || planted!(self.config.options, NewGroupNotAsked);
-        leader.last_allowed = self.group.last_slot_as_voter(node);
+        leader.last_allowed = self.memberships.last_slot_as_voter(node);
         if !leader.has_promise_quorum {
             let lacks_quorum = |c: &&Configuration| !leader.promises.is_quorum(c, Some(node));
-            let first_without_quorum = self.group.active().iter().find(lacks_quorum);
+            let first_without_quorum = self.memberships.active().iter().find(lacks_quorum);
             let slot_limit = first_without_quorum.map_or(Index::ZERO, |configuration| {
                 configuration.first_slot.previous()
             });
             leader.last_allowed = leader.last_allowed.min(slot_limit);
         }
-        leader.fill_through = self.group.fill_through();
+        leader.fill_through = self.memberships.fill_through();
         leader.match_advanced = true;
     }
 
@@ -183,7 +194,7 @@ impl MultiPaxos {
             return Index::ZERO;
         };
         let in_flight_max = self.config.0.options.alpha - 1;
-        Index(self.chosen.0.saturating_add(in_flight_max)).min(leader.last_allowed)
+        Index(self.chosen_index.0.saturating_add(in_flight_max)).min(leader.last_allowed)
     }
 
     pub(crate) fn change_members(
@@ -205,14 +216,14 @@ impl MultiPaxos {
             let hint = self.known_leader();
             return Err(Reason::NotLeader { hint });
         };
-        let newest_membership = self.group.newest();
+        let newest_membership = self.memberships.newest();
         let pending_index = leader.membership_index.max(leader.last_recovered);
-        if pending_index > self.chosen {
+        if pending_index > self.chosen_index {
             return Err(Reason::ChangePending {
                 index: pending_index.min(leader.last_proposed.next()),
             });
         }
-        if self.group.is_changing() || leader.transfer.is_some() {
+        if self.memberships.is_changing() || leader.transfer.is_some() {
             return Err(Reason::ChangePending {
                 index: newest_membership.0,
             });
@@ -235,7 +246,7 @@ impl MultiPaxos {
     ///   hold the only other copies of the data, and will be shut down.
     fn blocking_voter(&self, next_members: &Membership) -> Option<NodeId> {
         let (options, voters) = (&self.config.options, &next_members.voters);
-        let current_voters = &self.group.newest().1.voters;
+        let current_voters = &self.memberships.newest().1.voters;
         let has_same_voters = voters
             .iter()
             .map(|m| m.node)
@@ -249,9 +260,9 @@ impl MultiPaxos {
         if !next_configuration.can_decide(|voter| self.is_responsive(voter)) {
             return voters.find(|voter| !self.is_responsive(*voter));
         }
-        let is_behind = |voter| !self.is_up_to_date(voter);
-        if next_configuration.has_enough(next_configuration.quorums.phase1_size(), is_behind) {
-            return voters.find(|voter| is_behind(*voter));
+        let is_lagging = |voter| !self.is_up_to_date(voter);
+        if next_configuration.has_enough(next_configuration.quorums.phase1_size(), is_lagging) {
+            return voters.find(|voter| is_lagging(*voter));
         }
         None
     }
@@ -260,11 +271,11 @@ impl MultiPaxos {
     /// lag alone is not enough: in a short log even a blank disk is within α, and the last report
     /// may have come from the node's previous disk.
     fn is_promotable(&self, node: NodeId) -> bool {
-        let (membership_index, _) = self.group.newest();
+        let (membership_index, _) = self.memberships.newest();
         let peer_chosen = self.heartbeats.recent_chosen_index(node);
         peer_chosen.is_some_and(|peer_chosen| {
             peer_chosen >= membership_index
-                && peer_chosen.0.saturating_add(self.config.options.alpha) >= self.chosen.0
+                && peer_chosen.0.saturating_add(self.config.options.alpha) >= self.chosen_index.0
         })
     }
 

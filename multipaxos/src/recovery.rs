@@ -24,7 +24,7 @@ pub(crate) struct Recovery {
     promise_lsn: Lsn,
     last_lsn: Lsn,
     slots: Slots,
-    chosen: Index,
+    chosen_index: Index,
     /// Records about chosen slots that follow a snapshot whose record has not been replayed yet.
     deferred_evidence: Vec<ChosenEvidence>,
     /// The highest slot that `deferred_evidence` concerns.
@@ -52,7 +52,7 @@ impl Recovery {
             promise_lsn: Lsn::ZERO,
             last_lsn: Lsn::ZERO,
             slots,
-            chosen: Index::ZERO,
+            chosen_index: Index::ZERO,
             deferred_evidence: Vec::new(),
             deferred_through: Index::ZERO,
             snapshot: None,
@@ -80,12 +80,12 @@ impl Recovery {
                 RecoverError::check_boot(self.boot, lsn, other_boot)?;
                 self.replay_promise(lsn, ballot)?;
                 self.forget_chosen_from(run.first());
-                self.put(ballot, &run, lsn);
+                self.put_unchosen(ballot, &run, lsn);
             }
-            Record::Kept { ballot, run } => self.put(ballot, &run, lsn),
+            Record::Kept { ballot, run } => self.put_unchosen(ballot, &run, lsn),
             Record::Learned { run } => self.note_chosen(ChosenEvidence::Learned(run, lsn)),
             Record::Chosen { through } => self.note_chosen(ChosenEvidence::Chosen(through)),
-            Record::Snapshot { manifest } => self.restore(manifest),
+            Record::Snapshot { manifest } => self.restore_snapshot(manifest),
         }
         self.slots.evict(self.slots.last(), lsn);
         Ok(())
@@ -106,7 +106,7 @@ impl Recovery {
     /// released and rewritten later in the log. This record is then deferred until that one,
     /// because its slots may still hold values that were not chosen.
     fn note_chosen(&mut self, evidence: ChosenEvidence) {
-        let next_slot = self.chosen.next();
+        let next_slot = self.chosen_index.next();
         let is_contiguous = match &evidence {
             ChosenEvidence::Learned(run, _) => run.first() <= next_slot,
             ChosenEvidence::Chosen(through) => {
@@ -121,19 +121,19 @@ impl Recovery {
                 };
                 self.deferred_through = self.deferred_through.max(last_slot);
                 // Any number of records may come before the snapshot's, so keep no payloads.
-                let is_limited = self.slots.eviction().bytes_max() < usize::MAX;
+                let is_memory_limited = self.slots.eviction().bytes_max() < usize::MAX;
                 self.deferred_evidence.push(match evidence {
-                    ChosenEvidence::Learned(run, lsn) if is_limited => {
+                    ChosenEvidence::Learned(run, lsn) if is_memory_limited => {
                         ChosenEvidence::Learned(Eviction::placeholder_for(run, lsn), lsn)
                     }
                     evidence => evidence,
                 });
             }
             ChosenEvidence::Learned(run, lsn) => {
-                self.put(run.epoch().ballot(), &run, lsn);
-                self.chosen = self.chosen.max(run.last());
+                self.put_unchosen(run.epoch().ballot(), &run, lsn);
+                self.chosen_index = self.chosen_index.max(run.last());
             }
-            ChosenEvidence::Chosen(through) => self.chosen = self.chosen.max(through),
+            ChosenEvidence::Chosen(through) => self.chosen_index = self.chosen_index.max(through),
         }
     }
 
@@ -142,8 +142,8 @@ impl Recovery {
     /// the preceding snapshot's record had been rewritten. A group that lost them on all nodes has
     /// chosen other values since, and those count.
     fn forget_chosen_from(&mut self, first_slot: Index) {
-        if first_slot <= self.chosen {
-            self.chosen = first_slot.previous().max(self.slots.base());
+        if first_slot <= self.chosen_index {
+            self.chosen_index = first_slot.previous().max(self.slots.base());
         }
         if first_slot > self.deferred_through {
             return;
@@ -165,16 +165,16 @@ impl Recovery {
     }
 
     /// Stores accepted entries, except in chosen slots.
-    fn put(&mut self, ballot: Ballot, run: &Run, lsn: Lsn) {
-        if let Some(unchosen_run) = run.cut(self.chosen.next()..run.last().next()) {
+    fn put_unchosen(&mut self, ballot: Ballot, run: &Run, lsn: Lsn) {
+        if let Some(unchosen_run) = run.cut(self.chosen_index.next()..run.last().next()) {
             self.slots.put_written(ballot, unchosen_run, lsn);
         }
     }
 
-    fn restore(&mut self, manifest: Box<Manifest>) {
+    fn restore_snapshot(&mut self, manifest: Box<Manifest>) {
         // The log may lack slots that the snapshot covers, because a replica can learn that a slot
         // is chosen before the entry is durable locally.
-        self.chosen = self.chosen.max(manifest.index);
+        self.chosen_index = self.chosen_index.max(manifest.index);
         self.slots.compact(manifest.index, manifest.epoch);
         self.snapshot = Some(manifest);
         for evidence in core::mem::take(&mut self.deferred_evidence) {
@@ -183,38 +183,41 @@ impl Recovery {
     }
 
     /// Rebuilds the memberships from the snapshot and the entries chosen since.
-    fn rebuild_memberships(&self, chosen: Index) -> MembershipHistory {
+    fn rebuild_memberships(&self, chosen_index: Index) -> MembershipHistory {
         let options = &self.config.options;
-        let mut group = match &self.snapshot {
+        let mut memberships = match &self.snapshot {
             Some(manifest) => MembershipHistory::from_manifest(manifest, options),
             None => MembershipHistory::new(self.config.members.clone(), options),
         };
         let snapshot_index = self.snapshot.as_ref().map_or(Index::ZERO, |m| m.index);
-        self.slots
-            .for_each_membership(snapshot_index.next(), chosen, |entry_index, members| {
-                group.record_membership(entry_index, members, options);
-            });
-        group.retire_configurations(chosen);
-        group
+        self.slots.for_each_membership(
+            snapshot_index.next(),
+            chosen_index,
+            |entry_index, members| {
+                memberships.record_membership(entry_index, members, options);
+            },
+        );
+        memberships.retire_configurations(chosen_index);
+        memberships
     }
 
     pub(crate) fn finish(self) -> MultiPaxos {
-        let base = self.slots.base();
-        let chosen = self.chosen.max(base);
-        let group = self.rebuild_memberships(chosen);
+        let base_slot = self.slots.base();
+        let chosen_index = self.chosen_index.max(base_slot);
+        let memberships = self.rebuild_memberships(chosen_index);
         MultiPaxos {
             base_ballot: Ballot {
                 round: 0,
                 node: self.config.node,
                 boot: self.boot,
             },
-            heartbeats: HeartbeatState::new(&group, self.config.node),
+            heartbeats: HeartbeatState::new(&memberships, self.config.node),
             config: IgnoredInEq(self.config),
             promised: self.promised,
             slots: self.slots,
             snapshot: self.snapshot,
             wal_marks: IgnoredInEq(self.marks),
-            group: Arc::new(group),
+            memberships: Arc::new(memberships),
             own_disk: IgnoredInEq(None),
             admitted_at: Some(Index::ZERO),
             roster_version: IgnoredInEq(0),
@@ -223,9 +226,9 @@ impl Recovery {
             handover_index: None,
             own_membership_index: Index::ZERO,
             snapshot_transfers: Vec::new(),
-            chosen,
-            delivered_index: base,
-            chosen_recorded: chosen,
+            chosen_index,
+            delivered_index: base_slot,
+            chosen_recorded: chosen_index,
             leader_chosen: Index::ZERO,
             peer_ahead: (Index::ZERO, NodeId(0)),
             catch_up: crate::replica::CatchUp::new(),
@@ -235,7 +238,7 @@ impl Recovery {
             promise_record: Since::new(self.promise_lsn, self.last_lsn),
             overwrite_record: Since::new(Lsn::ZERO, self.last_lsn),
             role: Role::Follower,
-            leader: Ballot::ZERO,
+            leader_ballot: Ballot::ZERO,
             reported_leader: None,
             quiesce_after_rounds: None,
             quiesced_round: None,

@@ -48,7 +48,7 @@ impl MultiPaxos {
     /// leader.
     #[inline]
     pub(crate) fn deliver_chosen(&mut self, effects: &mut Effects<Self>) {
-        if self.delivered_index >= self.chosen {
+        if self.delivered_index >= self.chosen_index {
             return;
         }
         // Until an overwrite is durable, the disk still has the replaced entries. A state on disk
@@ -58,30 +58,28 @@ impl MultiPaxos {
         // Stops at an evicted entry. The driver reads it back when the application has capacity.
         self.delivered_index =
             self.slots
-                .deliver(
-                    self.delivered_index.next(),
-                    self.chosen,
-                    |run| match awaits_overwrite {
+                .deliver(self.delivered_index.next(), self.chosen_index, |run| {
+                    match awaits_overwrite {
                         true => effects.emit(Event::Committed(run)),
                         false => effects.emit_early(Event::Committed(run), Early::QuorumHolds),
-                    },
-                );
-        if self.chosen.0 - self.chosen_recorded.0 >= RECORD_CHOSEN_INTERVAL_SLOTS {
+                    }
+                });
+        if self.chosen_index.0 - self.chosen_recorded.0 >= RECORD_CHOSEN_INTERVAL_SLOTS {
             self.record_chosen(effects);
         }
     }
 
     #[cold]
     pub(crate) fn record_chosen(&mut self, effects: &mut Effects<Self>) {
-        self.chosen_recorded = self.chosen;
-        let through = self.chosen;
+        self.chosen_recorded = self.chosen_index;
+        let through = self.chosen_index;
         effects.persist_lazily(Record::Chosen { through });
     }
 
-    /// Notes that `peer` knows the slots up to `chosen` to be chosen.
-    pub(crate) fn note_peer_ahead(&mut self, peer: NodeId, chosen: Index) {
-        if chosen > self.peer_ahead.0 {
-            self.peer_ahead = (chosen, peer);
+    /// Notes that `peer` knows the slots up to `peer_chosen` to be chosen.
+    pub(crate) fn note_peer_ahead(&mut self, peer: NodeId, peer_chosen: Index) {
+        if peer_chosen > self.peer_ahead.0 {
+            self.peer_ahead = (peer_chosen, peer);
         }
     }
 
@@ -104,16 +102,16 @@ impl MultiPaxos {
                 .recent_chosen_index(self.promised.node)
                 .is_some();
         let backoff = &mut self.catch_up.backoff;
-        if self.leader_chosen > self.chosen && is_leader_reachable {
+        if self.leader_chosen > self.chosen_index && is_leader_reachable {
             // The leader sends its chosen index after the accepts, so the missing slots will not
             // arrive unless fetched.
-            if self.catch_up.fetched_after != Some(self.chosen) {
+            if self.catch_up.fetched_after != Some(self.chosen_index) {
                 backoff.answered();
             } else if !backoff.is_due() {
                 return;
             }
             self.fetch(self.promised.node, self.leader_chosen, effects);
-        } else if peer_chosen > self.chosen {
+        } else if peer_chosen > self.chosen_index {
             // Heartbeats can overtake accepts, so these slots may still be in flight.
             if entries_arrived {
                 backoff.answered();
@@ -138,12 +136,12 @@ impl MultiPaxos {
             return self.fetch(peer, known_chosen, effects);
         }
         self.catch_up.reminder_count += 1;
-        let (after, through) = (self.chosen, self.chosen);
+        let (after, through) = (self.chosen_index, self.chosen_index);
         effects.send(self.promised.node, Message::Fetch { after, through });
     }
 
     fn fetch(&mut self, peer: NodeId, known_chosen: Index, effects: &mut Effects<Self>) {
-        let after = self.chosen;
+        let after = self.chosen_index;
         // Fetch only the gap: later slots accepted under the leader's ballot need not be resent.
         let gap_end = if known_chosen <= self.leader_chosen {
             let first_accepted = self
@@ -179,7 +177,7 @@ impl MultiPaxos {
                 return;
             }
             // This node does not replicate to the sender, so nothing is in flight.
-            through = self.chosen;
+            through = self.chosen_index;
         }
         if after < self.slots.base() {
             if let Some(through) = self.send_snapshot(from, effects) {
@@ -188,7 +186,7 @@ impl MultiPaxos {
             return;
         }
         let mut runs = Vec::new();
-        let (mut next_slot, last_slot) = (after.next(), through.min(self.chosen));
+        let (mut next_slot, last_slot) = (after.next(), through.min(self.chosen_index));
         let mut budget_bytes = self.config.options.append_bytes_max;
         while next_slot <= last_slot
             && let Some(run) = self.slots.gather(next_slot, last_slot, budget_bytes)
@@ -199,7 +197,7 @@ impl MultiPaxos {
             runs.push(run);
         }
         if !runs.is_empty() {
-            let chosen = self.chosen;
+            let chosen = self.chosen_index;
             effects.send(from, Message::Learn { runs, chosen });
         } else if next_slot <= last_slot {
             self.defer(from, Deferred::Fetch { after, through });
@@ -210,23 +208,23 @@ impl MultiPaxos {
         &mut self,
         from: NodeId,
         runs: Vec<Run>,
-        chosen: Index,
+        peer_chosen: Index,
         effects: &mut Effects<Self>,
     ) {
         if matches!(self.role, Role::Leader(_)) {
             return;
         }
-        let previous_chosen = self.chosen;
+        let previous_chosen = self.chosen_index;
         self.catch_up.entries_arrived = true;
         for run in runs {
-            self.learn(run, chosen, effects);
+            self.learn(run, peer_chosen, effects);
         }
         self.discard_stale_promises(None);
         self.flush_acceptor(effects);
         // Fetch the next part only after progress, so that a duplicate response does not start a
         // second chain of fetches.
-        if self.chosen > previous_chosen && chosen > self.chosen {
-            self.fetch(from, chosen, effects);
+        if self.chosen_index > previous_chosen && peer_chosen > self.chosen_index {
+            self.fetch(from, peer_chosen, effects);
         }
     }
 
@@ -234,7 +232,7 @@ impl MultiPaxos {
     /// chosen prefix. They are durable on a quorum, so a lazy record is enough unless they replace
     /// other values: see [`deliver_chosen`](Self::deliver_chosen).
     pub(crate) fn learn(&mut self, run: Run, known_chosen: Index, effects: &mut Effects<Self>) {
-        let next_slot = self.chosen.next();
+        let next_slot = self.chosen_index.next();
         if run.first() > next_slot {
             return;
         }
@@ -242,7 +240,7 @@ impl MultiPaxos {
             return;
         };
         // Record the chosen prefix first, so that recovery finds no gap before the learned run.
-        if self.chosen_recorded < self.chosen {
+        if self.chosen_recorded < self.chosen_index {
             self.record_chosen(effects);
         }
         let last_slot = run.last();

@@ -55,9 +55,9 @@ impl Options {
     fn encode_into_round(&self, round: u64) -> u64 {
         let encode_size = |size: Option<usize>| size.map_or(0, |size| size as u64 & FIELD_MASK);
         let alpha_hash = self.alpha.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - 7);
-        let sizes =
+        let quorum_size_bits =
             encode_size(self.phase1) << PHASE1_SHIFT | encode_size(self.phase2) << PHASE2_SHIFT;
-        round | HAS_SETTINGS | sizes | alpha_hash << ALPHA_SHIFT
+        round | HAS_SETTINGS | quorum_size_bits | alpha_hash << ALPHA_SHIFT
     }
 }
 
@@ -93,7 +93,7 @@ impl MultiPaxos {
         let own_sizes = (options.phase1, options.phase2);
         // One node may configure a majority explicitly while the other uses the default.
         own_sizes == peer_sizes
-            || self.group.active().iter().all(|c| {
+            || self.memberships.active().iter().all(|c| {
                 let peer_quorums = quorums_with_sizes(c.quorums.members().clone(), peer_sizes);
                 peer_quorums == c.quorums
             })

@@ -98,9 +98,9 @@ impl Slots {
 
     /// Enforces the memory limit: see [`Eviction::enforce`].
     #[inline]
-    pub(crate) fn evict(&mut self, through: Index, durable: Lsn) {
+    pub(crate) fn evict(&mut self, through: Index, durable_lsn: Lsn) {
         self.eviction
-            .enforce(&mut self.runs, self.bytes, through, durable);
+            .enforce(&mut self.runs, self.bytes, through, durable_lsn);
     }
 
     pub(crate) fn runs(&self) -> impl DoubleEndedIterator<Item = &AcceptedRun> + '_ {
@@ -172,9 +172,9 @@ impl Slots {
     pub(crate) fn conflicts_with(&self, run: &Run) -> bool {
         run.first() <= self.last && {
             let following_runs = self.runs.range(self.position(run.first())..);
-            let mut overlapping =
-                following_runs.take_while(|existing| existing.run.first() <= run.last());
-            overlapping.any(|existing| existing.run.epoch() != run.epoch())
+            let mut overlapping_runs =
+                following_runs.take_while(|existing_run| existing_run.run.first() <= run.last());
+            overlapping_runs.any(|existing_run| existing_run.run.epoch() != run.epoch())
         }
     }
 
@@ -207,36 +207,37 @@ impl Slots {
         let start = self.position(first);
         self.last = self.last.max(last);
         let mut end = start;
-        let mut overlapping = Vec::new();
-        while let Some(existing) = self.runs.get(end)
-            && existing.run.first() <= last
+        let mut overlapping_runs = Vec::new();
+        while let Some(existing_run) = self.runs.get(end)
+            && existing_run.run.first() <= last
         {
-            self.bytes -= existing.run.payload_bytes();
-            self.eviction.removed(&existing.run);
-            overlapping.push(existing.clone());
+            self.bytes -= existing_run.run.payload_bytes();
+            self.eviction.removed(&existing_run.run);
+            overlapping_runs.push(existing_run.clone());
             end += 1;
         }
-        let mut parts = Vec::new();
-        let cut_piece = |existing: &AcceptedRun, from, to| {
-            existing
-                .run
-                .cut(from..to)
-                .map(|run| AcceptedRun { run, ..*existing })
+        let mut replacement_runs = Vec::new();
+        let cut_piece = |existing_run: &AcceptedRun, from, to| {
+            existing_run.run.cut(from..to).map(|run| AcceptedRun {
+                run,
+                ..*existing_run
+            })
         };
-        parts.extend(
-            overlapping
+        replacement_runs.extend(
+            overlapping_runs
                 .first()
-                .and_then(|existing| cut_piece(existing, Index::ZERO, first)),
+                .and_then(|existing_run| cut_piece(existing_run, Index::ZERO, first)),
         );
-        parts.push(AcceptedRun { ballot, run, lsn });
-        parts.extend(
-            overlapping
-                .last()
-                .and_then(|existing| cut_piece(existing, last.next(), existing.run.last().next())),
-        );
-        self.bytes += parts.iter().map(|p| p.run.payload_bytes()).sum::<usize>();
+        replacement_runs.push(AcceptedRun { ballot, run, lsn });
+        replacement_runs.extend(overlapping_runs.last().and_then(|existing_run| {
+            cut_piece(existing_run, last.next(), existing_run.run.last().next())
+        }));
+        self.bytes += replacement_runs
+            .iter()
+            .map(|p| p.run.payload_bytes())
+            .sum::<usize>();
         self.runs.drain(start..end);
-        for (offset, part) in parts.into_iter().enumerate() {
+        for (offset, part) in replacement_runs.into_iter().enumerate() {
             self.eviction.added(&part.run);
             self.runs.insert(start + offset, part);
         }
@@ -248,7 +249,7 @@ impl Slots {
         while first <= run.last() {
             let is_replaceable = |index| {
                 self.run_at(index)
-                    .is_none_or(|existing| existing.ballot < ballot)
+                    .is_none_or(|existing_run| existing_run.ballot < ballot)
             };
             let replaces_range = is_replaceable(first);
             let mut end = first.next();
@@ -295,15 +296,15 @@ impl Slots {
         {
             return last_run.run.last().min(limit);
         }
-        let mut next = first;
+        let mut next_slot = first;
         let start = self.position(first);
         for accepted in self.runs.range(start..) {
-            if next > limit || accepted.run.first() > next || !predicate(accepted) {
+            if next_slot > limit || accepted.run.first() > next_slot || !predicate(accepted) {
                 break;
             }
-            next = accepted.run.last().next();
+            next_slot = accepted.run.last().next();
         }
-        next.previous().min(limit.max(first.previous()))
+        next_slot.previous().min(limit.max(first.previous()))
     }
 
     /// Calls `f` for each run in `from..=to`, trimmed to that range. An evicted run has no
@@ -432,24 +433,27 @@ impl Slots {
         let fits = |accepted: &&AcceptedRun| {
             let run = &accepted.run;
             merged_bytes += run.payload_bytes();
-            let follows = run.first() == last_slot.next() && run.last() <= to;
+            let is_contiguous = run.first() == last_slot.next() && run.last() <= to;
             last_slot = run.last();
-            follows
+            is_contiguous
                 && !run.is_evicted()
                 && run.epoch() == first_run.epoch()
                 && run.kind() == EntryKind::Command
                 && first_run.kind() == EntryKind::Command
                 && merged_bytes <= bytes_max
         };
-        let extra_count = self.runs.range(next_position..).take_while(fits).count();
-        if extra_count == 0 {
+        let mergeable_run_count = self.runs.range(next_position..).take_while(fits).count();
+        if mergeable_run_count == 0 {
             return first_run;
         }
         let mut merged_commands = Commands::default();
         first_run
             .iter()
             .for_each(|payload| merged_commands.push(payload));
-        for accepted in self.runs.range(next_position..next_position + extra_count) {
+        for accepted in self
+            .runs
+            .range(next_position..next_position + mergeable_run_count)
+        {
             accepted
                 .run
                 .iter()
@@ -474,22 +478,22 @@ impl Slots {
         if through <= self.base {
             return;
         }
-        let covered_runs = self
+        let covered_run_count = self
             .runs
             .partition_point(|accepted| accepted.run.last() <= through);
         self.eviction
-            .remove_all(self.runs.range(..covered_runs).map(AcceptedRun::run));
+            .remove_all(self.runs.range(..covered_run_count).map(AcceptedRun::run));
         let bytes_of = |accepted: &AcceptedRun| accepted.run.payload_bytes();
-        self.bytes = self
-            .compacted_runs
-            .take(&mut self.runs, covered_runs, self.bytes, bytes_of);
+        self.bytes =
+            self.compacted_runs
+                .take(&mut self.runs, covered_run_count, self.bytes, bytes_of);
         if let Some(AcceptedRun { run, .. }) = self.runs.front_mut()
-            && let Some(rest) = run.cut(through.next()..run.last().next())
+            && let Some(remaining_run) = run.cut(through.next()..run.last().next())
         {
-            self.bytes -= run.payload_bytes() - rest.payload_bytes();
+            self.bytes -= run.payload_bytes() - remaining_run.payload_bytes();
             self.eviction.removed(run);
-            self.eviction.added(&rest);
-            *run = rest;
+            self.eviction.added(&remaining_run);
+            *run = remaining_run;
         }
         (self.base, self.base_epoch) = (through, epoch);
         self.last = self.last.max(through);

@@ -56,10 +56,10 @@ impl MultiPaxos {
         to: NodeId,
         effects: &mut Effects<Self>,
     ) -> Option<Index> {
-        let base = self.slots.base();
+        let base_slot = self.slots.base();
         // A snapshot is useless once the slots that follow it are trimmed.
         self.snapshot_transfers
-            .retain(|transfer| transfer.to != to || transfer.manifest.index >= base);
+            .retain(|transfer| transfer.to != to || transfer.manifest.index >= base_slot);
         // Nothing of a checkpoint is in flight, so the newest snapshot can take its place.
         let newest_id = self.snapshot.as_ref().map(|manifest| manifest.id);
         self.snapshot_transfers.retain(|transfer| {
@@ -106,14 +106,14 @@ impl MultiPaxos {
         });
         // Retention is bounded, so that a slow receiver cannot fill the disk. Once the first slots after the
         // snapshot are trimmed, the others are useless to the receiver.
-        let is_kept = |(receiver_index, snapshot_bytes): &(Index, u64)| {
+        let is_retained = |(receiver_index, snapshot_bytes): &(Index, u64)| {
             let snapshot_bytes = usize::try_from(*snapshot_bytes).unwrap_or(usize::MAX);
             let bytes_max = self.config.options.keep_bytes.saturating_mul(4);
             *receiver_index >= self.slots.base()
                 && self.slots.bytes() <= bytes_max.max(snapshot_bytes).max(RETAINED_BYTES_MIN)
         };
         retention_needs
-            .filter(is_kept)
+            .filter(is_retained)
             .map(|(receiver_index, _)| receiver_index)
             .fold(covered_index, Index::min)
     }
@@ -125,15 +125,15 @@ impl MultiPaxos {
             return;
         };
         let (covered_index, snapshot_epoch) = (manifest.index, manifest.epoch);
-        let through =
+        let trim_through =
             self.trim_limit_for_transfers(covered_index.min(last_slot), RECLAIM_AFTER_ROUNDS);
-        let epoch = if through == covered_index {
+        let epoch = if trim_through == covered_index {
             Some(snapshot_epoch)
         } else {
-            self.slots.epoch(through)
+            self.slots.epoch(trim_through)
         };
         if let Some(epoch) = epoch {
-            self.slots.compact(through, epoch);
+            self.slots.compact(trim_through, epoch);
         }
     }
 
@@ -144,8 +144,8 @@ impl MultiPaxos {
     }
 
     /// Updates the transfers at the end of a heartbeat round, and marks stalled ones for a retry.
-    /// `chosen` is the chosen index at the start of the round.
-    pub(crate) fn tick_snapshot_transfers(&mut self, chosen: Index) {
+    /// `round_start_chosen` is the chosen index at the start of the round.
+    pub(crate) fn tick_snapshot_transfers(&mut self, round_start_chosen: Index) {
         let heartbeats = &self.heartbeats;
         self.snapshot_transfers.retain_mut(|transfer| {
             transfer.stalled_rounds += 1;
@@ -159,16 +159,21 @@ impl MultiPaxos {
             transfer.stalled_rounds < ABANDON_AFTER_ROUNDS
                 && transfer
                     .receiver_chosen
-                    .is_none_or(|receiver_chosen| receiver_chosen < chosen)
+                    .is_none_or(|receiver_chosen| receiver_chosen < round_start_chosen)
         });
     }
 
-    /// Records that a transfer to or from `peer` has reached offset `bytes`.
-    pub(crate) fn on_snapshot_progress(&mut self, peer: NodeId, id: SnapshotId, bytes: u64) {
+    /// Records that a transfer to or from `peer` has reached offset `received_bytes`.
+    pub(crate) fn on_snapshot_progress(
+        &mut self,
+        peer: NodeId,
+        id: SnapshotId,
+        received_bytes: u64,
+    ) {
         for transfer in self.snapshot_transfers.iter_mut().filter(|s| s.to == peer) {
             transfer.stalled_rounds = 0;
             if transfer.manifest.id == id {
-                transfer.received_bytes = transfer.received_bytes.max(bytes);
+                transfer.received_bytes = transfer.received_bytes.max(received_bytes);
             }
         }
     }
@@ -188,7 +193,7 @@ impl MultiPaxos {
     }
 
     pub(crate) fn on_snapshot_sent(&mut self, _through: Index) {
-        self.heartbeats.heard_from_leader |= self.leader != Ballot::ZERO;
+        self.heartbeats.heard_from_leader |= self.leader_ballot != Ballot::ZERO;
     }
 
     /// A local snapshot is complete and durable, so the slots that it covers may be trimmed.
@@ -211,21 +216,21 @@ impl MultiPaxos {
         }
         // A node that joined later is configured with some members to contact, and no entry holds the
         // true initial membership. A replica that received this snapshot would decide by that guess.
-        if self.has_joined() && self.group.is_initial_after(manifest.index) {
+        if self.has_joined() && self.memberships.is_initial_after(manifest.index) {
             return;
         }
-        (manifest.members, manifest.coming) = self.group.as_of(manifest.index);
-        Arc::make_mut(&mut self.group).prune_history(manifest.index);
+        (manifest.members, manifest.coming) = self.memberships.as_of(manifest.index);
+        Arc::make_mut(&mut self.memberships).prune_history(manifest.index);
         effects.persist(Record::Snapshot {
             manifest: manifest.clone(),
         });
-        let through = self.trimming_point(manifest.index);
-        if let Some(epoch) = self.slots.epoch(through) {
-            self.slots.compact(through, epoch);
+        let trim_through = self.trimming_point(manifest.index);
+        if let Some(epoch) = self.slots.epoch(trim_through) {
+            self.slots.compact(trim_through, epoch);
         }
-        let is_full = !manifest.id.is_checkpoint();
+        let is_full_snapshot = !manifest.id.is_checkpoint();
         self.snapshot = Some(manifest);
-        if is_full {
+        if is_full_snapshot {
             self.send_awaited_snapshot(effects);
         }
     }
@@ -262,7 +267,7 @@ impl MultiPaxos {
             false => window.accepted_through,
         });
         let slowest_peer_index = peer_indexes.min().unwrap_or(covered_index);
-        let mut through = covered_index;
+        let mut trim_through = covered_index;
         let mut kept_bytes = 0;
         for accepted in self
             .slots
@@ -276,9 +281,9 @@ impl MultiPaxos {
             {
                 break;
             }
-            through = accepted.run.first().previous();
+            trim_through = accepted.run.first().previous();
         }
-        through
+        trim_through
     }
 
     /// Installs a received snapshot, which is complete, durable and verified. Later slots are kept,
@@ -288,7 +293,7 @@ impl MultiPaxos {
         manifest: Box<Manifest>,
         effects: &mut Effects<Self>,
     ) {
-        if manifest.index <= self.chosen || matches!(self.role, Role::Leader(_)) {
+        if manifest.index <= self.chosen_index || matches!(self.role, Role::Leader(_)) {
             return;
         }
         let listed_memberships = manifest.coming.iter().map(|(_, members)| members);
@@ -303,8 +308,8 @@ impl MultiPaxos {
             manifest: manifest.clone(),
         });
         self.slots.compact(manifest.index, manifest.epoch);
-        (self.chosen, self.delivered_index) = (manifest.index, manifest.index);
-        self.group = Arc::new(MembershipHistory::from_manifest(
+        (self.chosen_index, self.delivered_index) = (manifest.index, manifest.index);
+        self.memberships = Arc::new(MembershipHistory::from_manifest(
             &manifest,
             &self.config.options,
         ));

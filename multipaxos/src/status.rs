@@ -1,6 +1,6 @@
 //! The status of a node, for operators.
 
-use crate::node::{MultiPaxos, Role as State};
+use crate::node::{MultiPaxos, Role as NodeRole};
 use alloc::vec::Vec;
 use consensus_core::{
     Ballot, Index, NodeId,
@@ -32,14 +32,19 @@ pub struct Status {
     /// The known leader, which may be this node.
     pub leader: Option<NodeId>,
     /// Whether the node recently had two-way contact with a quorum.
+    #[doc(alias = "is_quorum_connected")]
     pub connected: bool,
     /// The last occupied slot.
+    #[doc(alias = "last_index")]
     pub last: Index,
     /// All slots up to this one are known to be chosen.
+    #[doc(alias = "chosen_index")]
     pub chosen: Index,
     /// The last slot delivered to the application.
+    #[doc(alias = "delivered_index")]
     pub told: Index,
     /// The last slot that was compacted into the node's snapshot.
+    #[doc(alias = "compacted_index")]
     pub base: Index,
     /// Payload bytes held in memory.
     pub log_bytes: usize,
@@ -53,8 +58,10 @@ pub struct Peer {
     /// The acceptor's ID.
     pub node: NodeId,
     /// Every slot up to this one is accepted by the acceptor or chosen.
+    #[doc(alias = "accepted_through")]
     pub through: Index,
     /// The next slot to send.
+    #[doc(alias = "next_index")]
     pub next: Index,
 }
 
@@ -66,7 +73,7 @@ impl Status {
         // `Peer::through` counts chosen slots even if the peer lacks them, which only its
         // heartbeat responses reveal.
         let matched_index = |peer: &Peer| match &node.role {
-            State::Leader(leader) if has_heartbeats => {
+            NodeRole::Leader(leader) if has_heartbeats => {
                 let reported_chosen = node.heartbeats.highest_reported_chosen(peer.node);
                 let window = leader
                     .windows
@@ -100,32 +107,35 @@ impl Status {
 
     pub(crate) fn of(node: &MultiPaxos) -> Self {
         let (role, peers) = match &node.role {
-            State::Follower => (Role::Follower, Vec::new()),
-            State::Candidate(_) => (Role::Candidate, Vec::new()),
-            State::Leader(leader) => {
-                let peer = |window: &crate::window::Window| Peer {
+            NodeRole::Follower => (Role::Follower, Vec::new()),
+            NodeRole::Candidate(_) => (Role::Candidate, Vec::new()),
+            NodeRole::Leader(leader) => {
+                let peer_status = |window: &crate::window::Window| Peer {
                     node: window.peer,
                     through: window.accepted_through,
                     next: window.next,
                 };
-                (Role::Leader, leader.windows.iter().map(peer).collect())
+                (
+                    Role::Leader,
+                    leader.windows.iter().map(peer_status).collect(),
+                )
             }
         };
         Self {
             role,
             promised: node.promised,
             voters: node
-                .group
+                .memberships
                 .current_configuration()
                 .quorums
                 .members()
                 .iter()
                 .collect(),
-            members_entry: node.group.newest().0,
+            members_entry: node.memberships.newest().0,
             leader: node.known_leader(),
             connected: node.heartbeats.quorum_connected,
             last: node.slots.last(),
-            chosen: node.chosen,
+            chosen: node.chosen_index,
             told: node.delivered_index,
             base: node.slots.base(),
             log_bytes: node.slots.resident_bytes(),

@@ -68,10 +68,10 @@ impl MultiPaxos {
             };
             return reject(Some(token), reason, effects);
         }
-        let hint = self.known_leader();
+        let leader_hint = self.known_leader();
         let mut reject_with = |reason| reject(Some(token), reason, effects);
         let Role::Leader(leader) = &mut self.role else {
-            return reject_with(Reason::NotLeader { hint });
+            return reject_with(Reason::NotLeader { hint: leader_hint });
         };
         if leader.transfer.is_some() {
             return reject_with(Reason::Busy);

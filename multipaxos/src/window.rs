@@ -4,7 +4,7 @@ use alloc::{collections::VecDeque, vec::Vec};
 use consensus_core::{Backoff, IgnoredInEq, Index, NodeId};
 
 /// Heartbeat intervals without any acknowledgement before the newest slot is resent.
-const SILENT_ROUNDS: u8 = 2;
+const RESEND_AFTER_SILENT_ROUNDS: u8 = 2;
 
 /// An accept in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -13,7 +13,7 @@ struct InFlightAccept {
     last: Index,
     bytes: usize,
     /// Whether an accept sent later has been acknowledged.
-    overtaken: bool,
+    is_overtaken: bool,
     /// Whether its last slot has been resent as a probe.
     is_split: bool,
 }
@@ -60,21 +60,21 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// Creates the window for `peer`, given that all slots up to `chosen` are chosen.
-    pub(crate) const fn new(peer: NodeId, chosen: Index) -> Self {
+    /// Creates the window for `peer`, given that all slots up to `chosen_index` are chosen.
+    pub(crate) const fn new(peer: NodeId, chosen_index: Index) -> Self {
         Self {
             peer,
             is_voter: false,
-            accepted_through: chosen,
-            assumed_through: IgnoredInEq(chosen),
+            accepted_through: chosen_index,
+            assumed_through: IgnoredInEq(chosen_index),
             acked_ranges: Vec::new(),
-            next: chosen.next(),
+            next: chosen_index.next(),
             lost_ranges: Vec::new(),
             inflight: VecDeque::new(),
             inflight_bytes: 0,
             has_retransmissions: false,
             recently_acked: false,
-            backoff: Backoff::new(SILENT_ROUNDS),
+            backoff: Backoff::new(RESEND_AFTER_SILENT_ROUNDS),
             announced_chosen: None,
             confirmed_round: 0,
             granted_round: 0,
@@ -82,13 +82,13 @@ impl Window {
         }
     }
 
-    /// Whether the acceptor has accepted everything up to `last` and been told that it is chosen,
+    /// Whether the acceptor has accepted everything up to `last_slot` and been told that it is chosen,
     /// with nothing in flight.
-    pub(crate) fn is_idle(&self, last: Index) -> bool {
-        self.accepted_through == last
+    pub(crate) fn is_idle(&self, last_slot: Index) -> bool {
+        self.accepted_through == last_slot
             && self.inflight.is_empty()
             && self.lost_ranges.is_empty()
-            && self.announced_chosen == Some(last)
+            && self.announced_chosen == Some(last_slot)
     }
 
     /// The slot up to which the acceptor needs nothing more from this leader, given the chosen index
@@ -111,8 +111,8 @@ impl Window {
         }
     }
 
-    fn assume_accepted(&mut self, last: Index) {
-        *self.assumed_through = last.max(*self.assumed_through);
+    fn assume_accepted(&mut self, last_slot: Index) {
+        *self.assumed_through = last_slot.max(*self.assumed_through);
     }
 
     /// The range of slots to send next, lost ranges first. `None` if there is nothing to send or
@@ -142,7 +142,7 @@ impl Window {
 
     /// Records that an accept for `first..=last` was sent.
     #[inline]
-    pub(crate) fn on_sent(&mut self, first: Index, last: Index, bytes: usize) {
+    pub(crate) fn on_sent(&mut self, first: Index, last: Index, payload_bytes: usize) {
         if first >= self.next {
             self.next = last.next();
         } else {
@@ -151,11 +151,11 @@ impl Window {
         self.inflight.push_back(InFlightAccept {
             first,
             last,
-            bytes,
-            overtaken: false,
+            bytes: payload_bytes,
+            is_overtaken: false,
             is_split: false,
         });
-        self.inflight_bytes += bytes;
+        self.inflight_bytes += payload_bytes;
     }
 
     #[cold]
@@ -253,85 +253,85 @@ impl Window {
     fn find_overtaken(&mut self) {
         let in_flight = core::mem::take(&mut self.inflight);
         let is_acked = |accept: &InFlightAccept| self.covers(accept.first, accept.last);
-        let newest_acked = in_flight.iter().rposition(is_acked);
-        let newest_acked = newest_acked.unwrap_or(0);
-        let unacknowledged = in_flight.into_iter().enumerate();
-        let unacknowledged = unacknowledged.filter(|(_, accept)| !is_acked(accept));
-        let unacknowledged: VecDeque<_> = unacknowledged
+        let newest_acked_position = in_flight.iter().rposition(is_acked);
+        let newest_acked_position = newest_acked_position.unwrap_or(0);
+        let unacked_accepts = in_flight.into_iter().enumerate();
+        let unacked_accepts = unacked_accepts.filter(|(_, accept)| !is_acked(accept));
+        let unacked_accepts: VecDeque<_> = unacked_accepts
             .map(|(position, accept)| InFlightAccept {
-                overtaken: accept.overtaken || position < newest_acked,
+                is_overtaken: accept.is_overtaken || position < newest_acked_position,
                 ..accept
             })
             .collect();
-        self.inflight = unacknowledged;
+        self.inflight = unacked_accepts;
         self.inflight_bytes = self.inflight.iter().map(|accept| accept.bytes).sum();
         self.has_retransmissions &= !self.inflight.is_empty();
     }
 
-    /// Skips the slots up to `base`, which are chosen and compacted. The acceptor has to obtain
+    /// Skips the slots up to `base_slot`, which are chosen and compacted. The acceptor has to obtain
     /// them another way.
     #[inline]
-    pub(crate) fn skip_compacted(&mut self, base: Index) {
-        let is_compacted = |(first, _): &(Index, Index)| *first <= base;
-        if self.next <= base || self.lost_ranges.first().is_some_and(is_compacted) {
-            self.assume_accepted(base);
-            self.advance_through(base);
+    pub(crate) fn skip_compacted(&mut self, base_slot: Index) {
+        let is_compacted = |(first, _): &(Index, Index)| *first <= base_slot;
+        if self.next <= base_slot || self.lost_ranges.first().is_some_and(is_compacted) {
+            self.assume_accepted(base_slot);
+            self.advance_through(base_slot);
         }
     }
 
     /// Detects lost accepts, once per heartbeat interval. Only lost slots that are not yet chosen
     /// are resent; the acceptor fetches chosen ones itself. `is_responsive` is whether it has responded
     /// to heartbeats recently.
-    pub(crate) fn tick(&mut self, chosen: Index, is_responsive: bool) {
+    pub(crate) fn tick(&mut self, chosen_index: Index, is_responsive: bool) {
         let recently_acked = core::mem::take(&mut self.recently_acked);
         if self.inflight.is_empty() || !is_responsive {
-            self.backoff = Backoff::new(SILENT_ROUNDS);
+            self.backoff = Backoff::new(RESEND_AFTER_SILENT_ROUNDS);
             return;
         }
-        if self.inflight.iter().any(|accept| accept.overtaken) {
-            self.declare_lost(chosen, |accept| accept.overtaken);
+        if self.inflight.iter().any(|accept| accept.is_overtaken) {
+            self.declare_lost(chosen_index, |accept| accept.is_overtaken);
         }
         if recently_acked {
             self.backoff.answered();
         } else if self.backoff.is_due()
-            && let Some(newest) = self.inflight.back().copied()
+            && let Some(newest_accept) = self.inflight.back().copied()
         {
-            if newest.last <= chosen {
+            if newest_accept.last <= chosen_index {
                 // These slots are chosen. The acceptor is told so, and fetches any that it lacks.
-                self.assume_accepted(chosen);
-                self.advance_through(chosen);
+                self.assume_accepted(chosen_index);
+                self.advance_through(chosen_index);
                 if self.has_retransmissions {
                     // Retransmissions of older slots may follow newer ones in `inflight`.
                     self.find_overtaken();
                 }
             } else {
-                self.probe(newest, chosen);
+                self.probe(newest_accept, chosen_index);
             }
         }
     }
 
-    /// Queues the last slot of the `newest` accept for retransmission. Its other slots stay in
+    /// Queues the last slot of `newest_accept` for retransmission. Its other slots stay in
     /// flight: on a slow link, a copy of the whole accept would delay the next one in turn.
     #[cold]
-    fn probe(&mut self, newest: InFlightAccept, chosen: Index) {
-        let mut probe = newest;
-        if newest.first < newest.last
-            && !self.covers(newest.last, newest.last)
+    fn probe(&mut self, newest_accept: InFlightAccept, chosen_index: Index) {
+        let mut probe = newest_accept;
+        if newest_accept.first < newest_accept.last
+            && !self.covers(newest_accept.last, newest_accept.last)
             && let Some(remainder) = self.inflight.back_mut()
         {
             // The probe takes all the bytes along, or a full window would have no room for it.
-            (remainder.last, remainder.bytes) = (newest.last.previous(), 0);
+            (remainder.last, remainder.bytes) = (newest_accept.last.previous(), 0);
             remainder.is_split = true;
-            probe.first = newest.last;
+            probe.first = newest_accept.last;
             self.inflight.push_back(probe);
         }
-        self.declare_lost(chosen, |accept| *accept == probe);
+        self.declare_lost(chosen_index, |accept| *accept == probe);
     }
 
     /// Declares the matching accepts lost. Their chosen slots count as accepted, and the rest are
     /// queued for retransmission.
     #[cold]
-    fn declare_lost(&mut self, chosen: Index, is_lost: impl Fn(&InFlightAccept) -> bool) {
+    fn declare_lost(&mut self, chosen_index: Index, is_lost: impl Fn(&InFlightAccept) -> bool) {
         let in_flight = core::mem::take(&mut self.inflight);
         let (lost_accepts, remaining_accepts): (VecDeque<_>, VecDeque<_>) =
             in_flight.into_iter().partition(is_lost);
@@ -340,10 +340,10 @@ impl Window {
         let acked_ranges = self.acked_ranges.clone();
         for accept in lost_accepts {
             let mut first = accept.first;
-            if first <= chosen {
-                self.assume_accepted(accept.last.min(chosen));
-                self.mark_acked(first, accept.last.min(chosen));
-                first = chosen.next();
+            if first <= chosen_index {
+                self.assume_accepted(accept.last.min(chosen_index));
+                self.mark_acked(first, accept.last.min(chosen_index));
+                first = chosen_index.next();
             }
             let later_ranges = acked_ranges.iter().filter(|(_, end)| *end >= accept.first);
             for (range_start, end) in later_ranges.copied() {
@@ -443,7 +443,7 @@ mod tests {
     fn a_full_window_probes_with_one_slot() {
         let mut window = Window::new(NodeId(2), Index::ZERO);
         window.on_sent(Index(1), Index(10), 10);
-        (0..SILENT_ROUNDS).for_each(|_| window.tick(Index::ZERO, true));
+        (0..RESEND_AFTER_SILENT_ROUNDS).for_each(|_| window.tick(Index::ZERO, true));
         assert_eq!(
             window.next_range_to_send(Index(10), 1, 10),
             Some((Index(10), Index(10)))
@@ -472,12 +472,12 @@ mod tests {
         window.on_accepted(Index(2), Index(2));
         window.tick(Index::ZERO, true);
         assert_eq!(resend_lost_slots(&mut window), [1]);
-        let mut retransmitted = Vec::new();
+        let mut resent_slots = Vec::new();
         for _ in 0..200 {
             window.tick(Index(2), true);
-            retransmitted.extend(resend_lost_slots(&mut window));
+            resent_slots.extend(resend_lost_slots(&mut window));
         }
-        assert!(retransmitted.contains(&10), "{retransmitted:?}");
+        assert!(resent_slots.contains(&10), "{resent_slots:?}");
     }
 
     /// The acceptor's heartbeat responses are lost or late, so nothing is resent.

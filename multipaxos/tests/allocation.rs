@@ -11,19 +11,19 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 const LEADER: NodeId = NodeId(1);
 
 /// Three nodes, the first of which leads; applications keep nothing.
-fn group_with_leader() -> Bare<MultiPaxos> {
+fn cluster_with_leader() -> Bare<MultiPaxos> {
     let options = Options {
         keep_bytes: 0,
         elections: false,
         ..Options::default()
     };
-    let mut group = Bare::<MultiPaxos>::new(3, &options);
+    let mut cluster = Bare::<MultiPaxos>::new(3, &options);
     let transfer_request = Request::TransferLeadership {
         token: Default::default(),
         to: Some(LEADER),
     };
-    group.input(LEADER, Input::Request(transfer_request));
-    group
+    cluster.input(LEADER, Input::Request(transfer_request));
+    cluster
 }
 
 fn allocation_counters() -> [usize; 3] {
@@ -36,5 +36,5 @@ fn allocation_counters() -> [usize; 3] {
 }
 
 consensus_core::contract_tests! { replicated_log for MultiPaxos:
-    a_batch_of_any_size_is_one_allocation(group_with_leader(), Timer::Heartbeat, allocation_counters);
+    a_batch_of_any_size_is_one_allocation(cluster_with_leader(), Timer::Heartbeat, allocation_counters);
 }

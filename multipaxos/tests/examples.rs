@@ -45,7 +45,7 @@ struct Printer {
     highest_token: Mutex<u64>,
     /// Held while a process is down. The next holder may get the lock before the previous one
     /// learns of its release, and with two processes down neither would get another response.
-    outage: Mutex<()>,
+    outage_lock: Mutex<()>,
 }
 
 impl Printer {
@@ -59,7 +59,7 @@ impl Printer {
             .expect("no other client holds it");
         assert!(*highest_token < token, "{token} after {highest_token}");
         *highest_token = token;
-        let _outage = self.outage.lock().unwrap();
+        let _outage_guard = self.outage_lock.lock().unwrap();
         if is_killed_first {
             service.kill(victim);
         }

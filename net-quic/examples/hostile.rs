@@ -41,8 +41,8 @@ const CLUSTER: ClusterId = ClusterId(0x1d1e);
 const ATTACKS: [&str; 7] = [
     "full", "idle", "slow", "garbage", "noise", "oversize", "flood",
 ];
-const CONNECTIONS: usize = 10_000;
-const SLOW_CONNECTIONS: usize = 1_000;
+const CONNECTION_COUNT: usize = 10_000;
+const SLOW_CONNECTION_COUNT: usize = 1_000;
 const GARBAGE_BYTES: usize = 1 << 30;
 /// The duration of open-ended attacks.
 const ATTACK_DURATION: Duration = Duration::from_secs(10);
@@ -89,9 +89,9 @@ async fn main() {
 }
 
 /// The second process, which is killed on drop.
-struct Attacker(Child);
+struct AttackerProcess(Child);
 
-impl Drop for Attacker {
+impl Drop for AttackerProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -106,7 +106,7 @@ async fn measure_attack(attack: &str) -> usize {
     ca.save(directory.path()).unwrap();
     let mut limits = Limits::default();
     if attack == "idle" {
-        (limits.clients, limits.clients_of_one) = (2 * CONNECTIONS, 2 * CONNECTIONS);
+        (limits.clients, limits.clients_of_one) = (2 * CONNECTION_COUNT, 2 * CONNECTION_COUNT);
     }
     let endpoint = Endpoint::bind(EndpointConfig {
         node: NodeId(1),
@@ -133,7 +133,7 @@ async fn measure_attack(attack: &str) -> usize {
         resident_bytes() >> 20
     );
 
-    let mut attacker = Attacker(
+    let mut attacker = AttackerProcess(
         Command::new(std::env::current_exe().unwrap())
             .args([attack, &address.to_string()])
             .arg(directory.path())
@@ -247,11 +247,11 @@ impl AttackClient {
     async fn attack(&self, attack: &str) {
         match attack {
             "full" | "idle" => {
-                self.hold_connections(CONNECTIONS, Duration::from_secs(60), None)
+                self.hold_connections(CONNECTION_COUNT, Duration::from_secs(60), None)
                     .await
             }
             "slow" => {
-                self.hold_connections(SLOW_CONNECTIONS, ATTACK_DURATION * 2, Some(0))
+                self.hold_connections(SLOW_CONNECTION_COUNT, ATTACK_DURATION * 2, Some(0))
                     .await
             }
             "garbage" => self.send_random_packets(),
@@ -272,18 +272,18 @@ impl AttackClient {
     }
 
     async fn dial(&self, socket: &quinn::Endpoint, config: &quinn::ClientConfig) -> Option<Raw> {
-        let to = (CLUSTER, NodeId(1));
-        let raw_connection = hostile::dial(socket.clone(), self.address, to, config.clone());
+        let target = (CLUSTER, NodeId(1));
+        let raw_connection = hostile::dial(socket.clone(), self.address, target, config.clone());
         raw_connection.await.ok()
     }
 
-    /// Holds connections for `duration` after the last one opens. Each sends nothing, or one byte of
+    /// Holds connections for `hold_duration` after the last one opens. Each sends nothing, or one byte of
     /// a frame every half second.
     async fn hold_connections(
         &self,
         connection_count: usize,
-        duration: Duration,
-        first_byte: Option<u8>,
+        hold_duration: Duration,
+        trickled_byte: Option<u8>,
     ) {
         let config = self.config(&self.ca.issue(Role::Client).unwrap(), true);
         let handshake_permits = Arc::new(Semaphore::new(16));
@@ -298,8 +298,9 @@ impl AttackClient {
             );
             let address = self.address;
             connections.spawn(async move {
-                let to = (CLUSTER, NodeId(1));
-                let Ok(raw_connection) = hostile::dial(socket, address, to, config).await else {
+                let target = (CLUSTER, NodeId(1));
+                let Ok(raw_connection) = hostile::dial(socket, address, target, config).await
+                else {
                     return;
                 };
                 let handshake = raw_connection.settle(&Hello::of(CLUSTER, 0, 0)).await;
@@ -307,7 +308,7 @@ impl AttackClient {
                 let Ok((mut stream, _responses)) = handshake else {
                     return;
                 };
-                if let Some(byte) = first_byte {
+                if let Some(byte) = trickled_byte {
                     // Start a frame of 64 KiB.
                     let mut write_result = stream.write_all(&(64_u32 << 10).to_le_bytes()).await;
                     while write_result.is_ok() {
@@ -319,7 +320,7 @@ impl AttackClient {
             });
             while connections.try_join_next().is_some() {}
         }
-        let _ = tokio::time::timeout(duration, async {
+        let _ = tokio::time::timeout(hold_duration, async {
             while connections.join_next().await.is_some() {}
         })
         .await;

@@ -51,7 +51,7 @@ async fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
-async fn until_ended(start_result: Result<ReplicaNode<Raft>, StartError>) -> String {
+async fn wait_for_end_reason(start_result: Result<ReplicaNode<Raft>, StartError>) -> String {
     let result = match start_result {
         Ok(mut replica) => replica.wait().await,
         Err(error) => return net_quic::explain(&error),
@@ -91,7 +91,7 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
                 .start_replica(settings, limits, Counter::default())
                 .await;
             group_tasks.spawn(async move {
-                let reason = until_ended(start_result).await;
+                let reason = wait_for_end_reason(start_result).await;
                 tracing::error!("group {group} has ended: {reason}");
             });
         }

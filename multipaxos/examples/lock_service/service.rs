@@ -96,15 +96,15 @@ impl Service {
         });
         // Discard all events of a log index together: one tick can expire many sessions.
         while (self.events.len() > EVENTS_MAX || self.event_bytes > EVENT_BYTES_MAX)
-            && let Some(oldest) = self.events.pop_front()
+            && let Some(oldest_event) = self.events.pop_front()
         {
-            self.event_bytes -= oldest.name.len();
-            self.discarded_through = oldest.at;
+            self.event_bytes -= oldest_event.name.len();
+            self.discarded_through = oldest_event.at;
         }
     }
 
     /// Passes the lock from its departed holder to the first waiting session.
-    fn pass_on(&mut self, index: u64, name: &Bytes, change: Change) {
+    fn pass_lock_to_next_waiter(&mut self, index: u64, name: &Bytes, change: Change) {
         let Some(lock) = self.locks.get_mut(name) else {
             return;
         };
@@ -135,7 +135,7 @@ impl Service {
             }
         }
         for name in lost_locks {
-            self.pass_on(index, &name, Change::Lost);
+            self.pass_lock_to_next_waiter(index, &name, Change::Lost);
         }
     }
 
@@ -183,7 +183,7 @@ impl Service {
 
     fn release(&mut self, index: u64, session: SessionId, name: &Bytes) -> Outcome {
         match self.lock_status(session, name) {
-            Outcome::Held { .. } => self.pass_on(index, name, Change::Released),
+            Outcome::Held { .. } => self.pass_lock_to_next_waiter(index, name, Change::Released),
             Outcome::Waiting { .. } => {
                 let lock = self
                     .locks
@@ -228,7 +228,7 @@ impl Service {
         }
     }
 
-    fn evaluate(&self, query: &Operation) -> Outcome {
+    fn evaluate_query(&self, query: &Operation) -> Outcome {
         match query {
             Operation::Stands { session, .. } if !self.sessions.contains_key(session) => {
                 Outcome::NoSession {}
@@ -292,7 +292,7 @@ impl Service {
                 waits,
             } => return self.acquire(index, session, name, waits),
             Operation::Release { session, name } => return self.release(index, session, &name),
-            query => return self.evaluate(&query),
+            query => return self.evaluate_query(&query),
         }
         Outcome::Done {}
     }
@@ -326,7 +326,7 @@ impl StateMachine for Service {
 
     fn read(&self, _: Index, query: &[u8]) -> Bytes {
         let query = Operation::decode(Bytes::copy_from_slice(query));
-        encode(&query.map_or(Outcome::Malformed {}, |query| self.evaluate(&query)))
+        encode(&query.map_or(Outcome::Malformed {}, |query| self.evaluate_query(&query)))
     }
 
     type Snapshot = Box<dyn Iterator<Item = Bytes> + Send>;

@@ -33,9 +33,9 @@ fn cluster_with_leader() -> (Cluster, u16) {
 }
 
 /// Submits a request, and optionally cancels it.
-fn submit(cluster: &mut Cluster, leader: u16, request: Request, cancels: bool) {
+fn submit(cluster: &mut Cluster, leader: u16, request: Request, should_cancel: bool) {
     cluster.ask(leader, request);
-    if cancels {
+    if should_cancel {
         cluster.ask(leader, Request::Cancel { token: TOKEN });
     }
 }
@@ -43,21 +43,21 @@ fn submit(cluster: &mut Cluster, leader: u16, request: Request, cancels: bool) {
 #[test]
 fn a_change_of_members_that_never_got_a_slot_is_rejected() {
     let not_leader_rejections = vec![Reason::NotLeader { hint: None }];
-    for (cancels, expected) in [(false, not_leader_rejections), (true, vec![])] {
+    for (should_cancel, expected_rejections) in [(false, not_leader_rejections), (true, vec![])] {
         let (mut cluster, leader) = cluster_with_leader();
-        (1..=3).for_each(|other| cluster.cut(leader, other));
+        (1..=3).for_each(|peer| cluster.cut(leader, peer));
         cluster.propose(leader, "x");
         let change = Request::ChangeMembers {
             token: TOKEN,
             changes: vec![MemberChange::AddLearner(member(4))],
         };
-        submit(&mut cluster, leader, change, cancels);
+        submit(&mut cluster, leader, change, should_cancel);
         assert_eq!(
             rejections(&cluster, leader),
             [],
             "it waits for the slot before"
         );
         cluster.run(SECOND);
-        assert_eq!(rejections(&cluster, leader), expected);
+        assert_eq!(rejections(&cluster, leader), expected_rejections);
     }
 }

@@ -14,13 +14,13 @@ use std::{
 };
 
 /// A hash of all commands, and the index of the last one.
-type State = (u64, Index);
+type HashAndIndex = (u64, Index);
 
 /// Loses every command since the last `make_durable` in a crash.
 struct Ledger {
     node: NodeId,
-    state: State,
-    disks: Rc<RefCell<BTreeMap<NodeId, State>>>,
+    state: HashAndIndex,
+    disks: Rc<RefCell<BTreeMap<NodeId, HashAndIndex>>>,
     sync_count: Rc<Cell<u64>>,
 }
 
@@ -53,9 +53,9 @@ impl StateMachine for Ledger {
     fn restore(&mut self, mut chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
         let text = chunks.next().ok_or("empty")?;
         let text = str::from_utf8(&text).map_err(|_| "not text")?;
-        let (hash, applied) = text.split_once(' ').ok_or("no index")?;
+        let (hash, applied_index) = text.split_once(' ').ok_or("no index")?;
         let parse_number = |text: &str| text.parse().map_err(|_| "not a number");
-        self.state = (parse_number(hash)?, Index(parse_number(applied)?));
+        self.state = (parse_number(hash)?, Index(parse_number(applied_index)?));
         Ok(())
     }
 }

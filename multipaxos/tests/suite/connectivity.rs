@@ -34,12 +34,12 @@ fn highest_round(cluster: &Cluster, node_count: u16) -> u64 {
 fn a_cluster_elects_one_leader_and_keeps_it() {
     for node_count in [1, 2, 3, 5, 7] {
         let (mut cluster, leader) = cluster_with_leader(node_count);
-        let round = highest_round(&cluster, node_count);
+        let initial_round = highest_round(&cluster, node_count);
         cluster.run(10 * SECOND);
         assert_eq!(cluster.leaders(), [leader]);
         assert_eq!(
             highest_round(&cluster, node_count),
-            round,
+            initial_round,
             "no node campaigned"
         );
     }
@@ -57,8 +57,8 @@ fn a_dead_leader_is_succeeded_within_half_a_second() {
     cluster.propose(successors[0], "y");
     cluster.run(SECOND / 10);
     for node in other_nodes(5, leader) {
-        let committed = cluster.committed(node);
-        let commands: Vec<_> = committed
+        let committed_entries = cluster.committed(node);
+        let commands: Vec<_> = committed_entries
             .iter()
             .filter_map(|(_, command)| command.as_deref())
             .collect();
@@ -72,9 +72,9 @@ fn the_only_node_that_reaches_a_quorum_takes_over() {
     let (mut cluster, leader) = cluster_with_leader(5);
     let hub = other_nodes(5, leader)[0];
     let remaining_nodes = other_nodes(5, hub);
-    for a in &remaining_nodes {
-        for b in remaining_nodes.iter().filter(|b| *b != a) {
-            cluster.cut(*a, *b);
+    for node in &remaining_nodes {
+        for peer in remaining_nodes.iter().filter(|peer| *peer != node) {
+            cluster.cut(*node, *peer);
         }
     }
     cluster.run(SECOND);
@@ -82,19 +82,19 @@ fn the_only_node_that_reaches_a_quorum_takes_over() {
     cluster.propose(hub, "x");
     cluster.run(SECOND / 10);
     for node in 1..=5 {
-        let committed = cluster.committed(node);
+        let committed_entries = cluster.committed(node);
         assert_eq!(
-            committed.last().and_then(|(_, c)| c.as_deref()),
+            committed_entries.last().and_then(|(_, c)| c.as_deref()),
             Some("x"),
             "{node}"
         );
     }
-    let round = highest_round(&cluster, 5);
+    let initial_round = highest_round(&cluster, 5);
     cluster.run(10 * SECOND);
     assert_eq!(cluster.leaders(), [hub]);
     assert_eq!(
         highest_round(&cluster, 5),
-        round,
+        initial_round,
         "leadership does not move again"
     );
 }
@@ -115,9 +115,9 @@ fn a_node_that_lags_behind_may_take_over() {
     assert!(cluster.committed(lagging_node).is_empty());
     cluster.heal();
     let remaining_nodes = other_nodes(5, lagging_node);
-    for a in &remaining_nodes {
-        for b in remaining_nodes.iter().filter(|b| *b != a) {
-            cluster.cut(*a, *b);
+    for node in &remaining_nodes {
+        for peer in remaining_nodes.iter().filter(|peer| *peer != node) {
+            cluster.cut(*node, *peer);
         }
     }
     cluster.cut(leader, lagging_node);
@@ -129,8 +129,8 @@ fn a_node_that_lags_behind_may_take_over() {
     );
     cluster.propose(lagging_node, "last");
     cluster.run(SECOND / 10);
-    let committed = cluster.committed(lagging_node);
-    let commands: Vec<_> = committed
+    let committed_entries = cluster.committed(lagging_node);
+    let commands: Vec<_> = committed_entries
         .iter()
         .filter_map(|(_, command)| command.as_deref())
         .collect();
@@ -145,13 +145,13 @@ fn a_chain_keeps_its_leader() {
     let [middle_node, end_node] = other_nodes(3, leader)[..] else {
         panic!("three nodes");
     };
-    let round = highest_round(&cluster, 3);
+    let initial_round = highest_round(&cluster, 3);
     cluster.cut(leader, end_node);
     cluster.run(SECOND);
     cluster.propose(leader, "x");
     cluster.run(10 * SECOND);
     assert_eq!(cluster.leaders(), [leader]);
-    assert!(highest_round(&cluster, 3) <= round + 1);
+    assert!(highest_round(&cluster, 3) <= initial_round + 1);
     for node in [leader, middle_node, end_node] {
         assert_eq!(
             cluster.committed(node).last(),
@@ -226,8 +226,8 @@ fn an_acceptor_that_fell_behind_the_trimmed_prefix_takes_part_again() {
 fn a_leader_reports_which_peers_are_responsive() {
     let (mut cluster, leader) = cluster_with_leader(3);
     let follower = leader % 3 + 1;
-    let mut is_active_after = |change: &dyn Fn(&mut Cluster)| {
-        change(&mut cluster);
+    let mut is_active_after = |change_network: &dyn Fn(&mut Cluster)| {
+        change_network(&mut cluster);
         cluster.run(SECOND);
         cluster
             .peer_view(leader, follower)

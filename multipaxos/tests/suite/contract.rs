@@ -22,7 +22,7 @@ consensus_core::contract_tests! { replicated_log for MultiPaxos:
     any_history_on_hosts_of_groups_keeps_every_guarantee(0..12);
     the_same_seed_takes_the_same_steps_with_an_operator();
     a_node_that_does_not_know_its_disk_is_found(0..2_000);
-    an_idle_group_costs_next_to_nothing(250, |awake| awake.messages > 100_000);
+    an_idle_group_costs_next_to_nothing(250, |awake_cost| awake_cost.messages > 100_000);
     quiescent_groups_keep_every_guarantee_under_faults(|_| {});
     no_change_begins_during_a_leadership_transfer();
     a_deposed_leader_ends_its_calls_in_an_idle_group();

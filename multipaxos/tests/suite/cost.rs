@@ -66,13 +66,13 @@ fn a_single_batch_costs_three_messages_per_peer_and_one_write_per_node() {
 #[test]
 fn an_application_is_woken_for_a_command_when_it_is_chosen() {
     let mut cluster = cluster_with_leader(3);
-    let events_before = cluster.events(1).count();
+    let event_count_before = cluster.events(1).count();
     let (token, commands) = (Some(Token(2)), Commands::one(b"x"));
     cluster.ask(1, Request::Propose { token, commands });
     cluster.run(Duration::from_millis(10));
-    let events = cluster.events(1).skip(events_before);
-    let can_wait: Vec<_> = events.map(MultiPaxos::can_wait).collect();
-    assert_eq!(can_wait, [true, false]);
+    let events = cluster.events(1).skip(event_count_before);
+    let can_wait_flags: Vec<_> = events.map(MultiPaxos::can_wait).collect();
+    assert_eq!(can_wait_flags, [true, false]);
 }
 
 #[test]
@@ -106,8 +106,10 @@ fn copies_sent_over_slow_links(millis_per_command: u64) -> f64 {
     // Allow ten times the expected transfer time.
     for _ in 0..240 {
         if (1..=3).all(|node| cluster.status(node).told == last_slot) {
-            let sent = cluster.sent.iter();
-            let sent_bytes: usize = sent.map(|(_, _, message)| payload_bytes(message)).sum();
+            let sent_messages = cluster.sent.iter();
+            let sent_bytes: usize = sent_messages
+                .map(|(_, _, message)| payload_bytes(message))
+                .sum();
             return sent_bytes as f64 / (2 * 24 * COMMAND_BYTES) as f64;
         }
         cluster.run(Duration::from_millis(millis_per_command));
@@ -119,10 +121,10 @@ fn copies_sent_over_slow_links(millis_per_command: u64) -> f64 {
 #[test]
 fn large_commands_cross_slow_links_about_once() {
     for millis_per_command in [10, 100, 1_000] {
-        let copies = copies_sent_over_slow_links(millis_per_command);
+        let copies_per_command = copies_sent_over_slow_links(millis_per_command);
         assert!(
-            copies < 1.5,
-            "{millis_per_command} ms a command: each was sent {copies} times"
+            copies_per_command < 1.5,
+            "{millis_per_command} ms a command: each was sent {copies_per_command} times"
         );
     }
 }
@@ -133,19 +135,23 @@ fn large_commands_cross_slow_links_about_once() {
 fn batches_cross_saturated_links_about_once() {
     const COMMAND_BYTES: usize = 16 << 10;
     const COMMANDS_PER_BATCH: usize = 48;
-    const BATCHES: usize = 4;
+    const BATCH_COUNT: usize = 4;
     for nanos_per_byte in [[1_000, 1_000], [1_000, 2_000], [100, 3_000]] {
         let mut cluster = Cluster::new(3, Options::default());
         cluster.run(Duration::from_secs(1));
         let leader = cluster.leaders()[0];
-        for (follower, nanos) in (1..=3).filter(|node| *node != leader).zip(nanos_per_byte) {
+        for (follower, link_nanos_per_byte) in
+            (1..=3).filter(|node| *node != leader).zip(nanos_per_byte)
+        {
             // The messages of a class share a stream, so none overtakes another.
-            cluster.limit_bandwidth((leader, follower), Duration::from_nanos(nanos), |message| {
-                payload_bytes(message) + usize::from(message.class() == Class::Log)
-            });
+            cluster.limit_bandwidth(
+                (leader, follower),
+                Duration::from_nanos(link_nanos_per_byte),
+                |message| payload_bytes(message) + usize::from(message.class() == Class::Log),
+            );
         }
         cluster.sent.clear();
-        for _ in 0..BATCHES {
+        for _ in 0..BATCH_COUNT {
             let mut commands = Commands::default();
             (0..COMMANDS_PER_BATCH).for_each(|_| commands.push(&[7; COMMAND_BYTES]));
             cluster.ask(
@@ -165,7 +171,11 @@ fn batches_cross_saturated_links_about_once() {
             .iter()
             .map(|(_, _, message)| payload_bytes(message))
             .sum();
-        let copies = sent_bytes as f64 / (2 * BATCHES * COMMANDS_PER_BATCH * COMMAND_BYTES) as f64;
-        assert!(copies < 1.1, "{nanos_per_byte:?}: {copies} copies");
+        let copies_per_command =
+            sent_bytes as f64 / (2 * BATCH_COUNT * COMMANDS_PER_BATCH * COMMAND_BYTES) as f64;
+        assert!(
+            copies_per_command < 1.1,
+            "{nanos_per_byte:?}: {copies_per_command} copies"
+        );
     }
 }

@@ -5,9 +5,9 @@ use consensus_core::{Class, Wire as _};
 use multipaxos::{Message, Options, Timer};
 use std::time::Duration;
 
-/// Counts the heartbeats that a leader sends to one follower in `rounds` rounds, while its disk has
+/// Counts the heartbeats that a leader sends to one follower in `round_count` rounds, while its disk has
 /// not finished writing a command of `command_bytes`.
-fn heartbeats_during_a_write(command_bytes: usize, rounds: usize) -> usize {
+fn heartbeats_during_a_write(command_bytes: usize, round_count: usize) -> usize {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.run(Duration::from_secs(1));
     let leader = cluster.leaders()[0];
@@ -15,7 +15,7 @@ fn heartbeats_during_a_write(command_bytes: usize, rounds: usize) -> usize {
     cluster.syncs_immediately = false;
     cluster.propose(leader, &"x".repeat(command_bytes));
     cluster.network.clear();
-    for _ in 0..rounds {
+    for _ in 0..round_count {
         cluster.expire(leader, Timer::Heartbeat);
     }
     let is_heartbeat = |(_, to, message): &&(u16, u16, Message)| {

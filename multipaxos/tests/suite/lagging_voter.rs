@@ -42,24 +42,24 @@ fn cluster_with_lagging_nodes(node_count: u16, lagging_nodes: &[u16]) -> Cluster
     }
     cluster.run(200 * MILLISECOND);
     for node in lagging_nodes {
-        let (node_chosen, chosen) = (cluster.status(*node).chosen, cluster.status(1).chosen);
+        let (node_chosen, leader_chosen) = (cluster.status(*node).chosen, cluster.status(1).chosen);
         assert!(
-            node_chosen.0 + 100 < chosen.0,
+            node_chosen.0 + 100 < leader_chosen.0,
             "{node} has caught up: {node_chosen}"
         );
     }
     cluster
 }
 
-fn transfer(cluster: &mut Cluster, to: Option<u16>) {
+fn request_transfer(cluster: &mut Cluster, to: Option<u16>) {
     let (token, to) = (Token(8), to.map(NodeId));
     cluster.ask(1, Request::TransferLeadership { token, to });
 }
 
-/// The nodes that were asked to take over since `sent_before` messages were sent.
-fn transfer_targets(cluster: &Cluster, sent_before: usize) -> Vec<u16> {
-    let sent = cluster.sent[sent_before..].iter();
-    let recipients = sent.filter_map(|(_, to, message)| match message {
+/// The nodes that were asked to take over since `sent_count_before` messages were sent.
+fn transfer_targets(cluster: &Cluster, sent_count_before: usize) -> Vec<u16> {
+    let sent_messages = cluster.sent[sent_count_before..].iter();
+    let recipients = sent_messages.filter_map(|(_, to, message)| match message {
         Message::Succeed { .. } => Some(*to),
         _ => None,
     });
@@ -77,9 +77,9 @@ fn rejections(cluster: &Cluster) -> Vec<Reason> {
 #[test]
 fn leadership_is_transferred_to_the_up_to_date_voter() {
     let mut cluster = cluster_with_lagging_nodes(3, &[3]);
-    let sent_before = cluster.sent.len();
-    transfer(&mut cluster, None);
-    assert_eq!(transfer_targets(&cluster, sent_before), [2]);
+    let sent_count_before = cluster.sent.len();
+    request_transfer(&mut cluster, None);
+    assert_eq!(transfer_targets(&cluster, sent_count_before), [2]);
     cluster.run(100 * MILLISECOND);
     assert_eq!(cluster.leaders(), [2]);
 }
@@ -88,35 +88,35 @@ fn leadership_is_transferred_to_the_up_to_date_voter() {
 #[test]
 fn a_named_target_leads_once_it_has_caught_up() {
     let mut cluster = cluster_with_lagging_nodes(3, &[3]);
-    let sent_before = cluster.sent.len();
-    transfer(&mut cluster, Some(3));
+    let sent_count_before = cluster.sent.len();
+    request_transfer(&mut cluster, Some(3));
     cluster.run(300 * MILLISECOND);
-    assert_eq!(transfer_targets(&cluster, sent_before), [0; 0]);
+    assert_eq!(transfer_targets(&cluster, sent_count_before), [0; 0]);
     assert_eq!(rejections(&cluster), [Reason::TransferFailed]);
     assert_eq!(cluster.leaders(), [1]);
     cluster.run(20_000 * MILLISECOND);
-    transfer(&mut cluster, Some(3));
-    assert_eq!(transfer_targets(&cluster, sent_before), [3]);
+    request_transfer(&mut cluster, Some(3));
+    assert_eq!(transfer_targets(&cluster, sent_count_before), [3]);
 }
 
 /// The operator stops a removed node, and may discard its disk.
 #[test]
 fn the_voters_that_have_the_data_cannot_all_be_removed() {
     let mut cluster = cluster_with_lagging_nodes(5, &[4, 5]);
-    let remove = |cluster: &mut Cluster, node| {
+    let remove_member = |cluster: &mut Cluster, node| {
         let changes = vec![MemberChange::Remove(NodeId(node))];
         let token = Token(7);
         cluster.ask(1, Request::ChangeMembers { token, changes });
         cluster.run(200 * MILLISECOND);
     };
     // Any three of 1, 3, 4 and 5 have the data, and no fewer elect a leader.
-    remove(&mut cluster, 2);
+    remove_member(&mut cluster, 2);
     assert_eq!(rejections(&cluster), []);
-    remove(&mut cluster, 3);
+    remove_member(&mut cluster, 3);
     let too_far_behind = Reason::TooFarBehind { node: NodeId(4) };
     assert_eq!(rejections(&cluster), [too_far_behind]);
     cluster.run(20_000 * MILLISECOND);
-    remove(&mut cluster, 3);
+    remove_member(&mut cluster, 3);
     assert_eq!(rejections(&cluster).len(), 1, "4 and 5 have caught up");
 }
 
@@ -132,22 +132,26 @@ fn a_small_gap_is_not_filled_with_a_snapshot() {
         coming: Vec::new(),
         size: 0,
     };
-    let index = manifest.index;
+    let snapshot_index = manifest.index;
     cluster.ask(1, Request::SnapshotTaken(Box::new(manifest)));
-    assert!(cluster.status(1).base < index);
+    assert!(cluster.status(1).base < snapshot_index);
     cluster.run(20_000 * MILLISECOND);
     let sent_snapshot = cluster
         .events(1)
         .any(|event| matches!(event, Event::SendSnapshot { .. }));
     assert!(!sent_snapshot);
-    assert_eq!(cluster.status(3).chosen, index);
+    assert_eq!(cluster.status(3).chosen, snapshot_index);
 }
 
 #[test]
 fn a_lagging_peer_is_not_reported_as_caught_up() {
     let cluster = cluster_with_lagging_nodes(3, &[3]);
     let matched_index = |node| cluster.peer_view(1, node).expect("a peer").matched;
-    let chosen = cluster.status(1).chosen;
-    assert_eq!(matched_index(2), chosen);
-    assert!(matched_index(3).0 + 100 < chosen.0, "{}", matched_index(3));
+    let leader_chosen = cluster.status(1).chosen;
+    assert_eq!(matched_index(2), leader_chosen);
+    assert!(
+        matched_index(3).0 + 100 < leader_chosen.0,
+        "{}",
+        matched_index(3)
+    );
 }

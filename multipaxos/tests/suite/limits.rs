@@ -28,9 +28,9 @@ fn zero_limits_on_accepts_in_flight_are_rejected() {
 #[test]
 fn a_fetch_after_the_largest_index_is_dropped() {
     let mut cluster = Cluster::new(3, Options::default());
-    let sent_before = cluster.sent.len();
+    let sent_count_before = cluster.sent.len();
     let (after, through) = (Index(u64::MAX), Index(1));
     let (from, message) = (NodeId(2), Message::Fetch { after, through });
     cluster.input(1, Input::Receive { from, message });
-    assert_eq!(cluster.sent.len(), sent_before);
+    assert_eq!(cluster.sent.len(), sent_count_before);
 }

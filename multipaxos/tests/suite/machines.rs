@@ -20,8 +20,8 @@ impl StateMachine for RecentCommands {
     fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
         self.text
             .extend(command.iter().map(|byte| char::from(*byte)));
-        let excess = self.text.len().saturating_sub(40);
-        self.text.drain(..excess);
+        let excess_len = self.text.len().saturating_sub(40);
+        self.text.drain(..excess_len);
         self.text.clone().into()
     }
 

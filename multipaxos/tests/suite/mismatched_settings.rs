@@ -18,9 +18,9 @@ fn phase2_quorum_of_one() -> Options {
 
 /// Asserts that both nodes delivered the same entries.
 fn assert_agreement(cluster: &Cluster, first_node: u16, second_node: u16) {
-    let committed = cluster.committed(first_node);
+    let first_node_entries = cluster.committed(first_node);
     for (slot, command) in cluster.committed(second_node) {
-        let entry_in_slot = committed.iter().find(|(index, _)| *index == slot);
+        let entry_in_slot = first_node_entries.iter().find(|(index, _)| *index == slot);
         assert!(
             entry_in_slot.is_none_or(|(_, existing_command)| *existing_command == command),
             "another command in slot {slot}"
@@ -38,9 +38,11 @@ fn a_node_with_other_quorum_sizes_does_not_lead() {
     let followers: Vec<u16> = (1..=3).filter(|node| *node != leader).collect();
     followers.iter().for_each(|node| cluster.cut(leader, *node));
     cluster.propose(leader, "acknowledged");
-    let committed = cluster.committed(leader);
+    let committed_entries = cluster.committed(leader);
     assert_eq!(
-        committed.last().map(|(_, command)| command.as_deref()),
+        committed_entries
+            .last()
+            .map(|(_, command)| command.as_deref()),
         Some(Some("acknowledged"))
     );
 
@@ -128,9 +130,9 @@ fn explicit_majority_sizes_match_the_default() {
 #[test]
 fn a_node_of_the_first_release_takes_part() {
     let mut cluster = Cluster::new(3, phase2_quorum_of_one());
-    let sent_before = cluster.sent.len();
+    let sent_count_before = cluster.sent.len();
     cluster.receive(2, 1, Message::Heartbeat { round: 7 });
-    let has_responded = cluster.sent[sent_before..]
+    let has_responded = cluster.sent[sent_count_before..]
         .iter()
         .any(|(from, to, message)| {
             (*from, *to) == (1, 2) && matches!(message, Message::Alive { round: 7, .. })

@@ -14,7 +14,7 @@ fn campaign_request(node: u16) -> Request {
     }
 }
 
-fn propose(command: &[u8]) -> Request {
+fn propose_request(command: &[u8]) -> Request {
     Request::Propose {
         token: None,
         commands: Commands::one(command),
@@ -49,8 +49,8 @@ fn only_proposals_are_accepted(state: &State<MultiPaxos>) -> bool {
 /// Node 1 leads and wants x; node 2 leads and wants y.
 fn competing_requests() -> [Vec<Request>; 2] {
     [
-        vec![campaign_request(1), propose(b"x")],
-        vec![campaign_request(2), propose(b"y")],
+        vec![campaign_request(1), propose_request(b"x")],
+        vec![campaign_request(2), propose_request(b"y")],
     ]
 }
 
@@ -101,13 +101,14 @@ fn explore_with_two_blank_disks(make_disk: fn(DiskId) -> OwnDisk) -> Exploration
             world = world.ask(node, request);
         }
     }
-    let has_sent = |state: &State<MultiPaxos>| state.network().any(|sent| sent.from == NodeId(1));
+    let has_node_1_sent =
+        |state: &State<MultiPaxos>| state.network().any(|sent| sent.from == NodeId(1));
     world
         .own_disk(NodeId(2), make_disk(DiskId(2)))
         .own_disk(NodeId(3), make_disk(DiskId(3)))
         .remember(|event| matches!(event, Event::Committed(_)))
         .always("nothing is chosen", |state| state.told().next().is_none())
-        .sometimes("node 1 asks for promises", has_sent)
+        .sometimes("node 1 asks for promises", has_node_1_sent)
         .explore()
 }
 
@@ -139,7 +140,7 @@ fn two_leaders_agree_although_a_log_is_rewritten_before_a_crash() {
         ..NARROW_BOUNDS
     };
     let requests = [
-        vec![campaign_request(1), propose(b"x")],
+        vec![campaign_request(1), propose_request(b"x")],
         vec![campaign_request(2)],
     ];
     let report = explore(&without_elections(), bounds, &requests);
@@ -193,7 +194,11 @@ mod planted {
             ..without_elections()
         };
         let requests = [
-            vec![campaign_request(1), propose(b"x"), campaign_request(1)],
+            vec![
+                campaign_request(1),
+                propose_request(b"x"),
+                campaign_request(1),
+            ],
             vec![],
             vec![campaign_request(3)],
         ];

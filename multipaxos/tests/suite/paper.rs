@@ -47,14 +47,16 @@ fn campaign_request(node: u16) -> Request {
     }
 }
 
-fn promise(ballot: Ballot, after: u64, accepted: Vec<(Ballot, Run)>) -> Message {
-    let last_slot = accepted.last().map_or(Index(after), |(_, run)| run.last());
+fn promise(ballot: Ballot, after_slot: u64, accepted_runs: Vec<(Ballot, Run)>) -> Message {
+    let last_slot = accepted_runs
+        .last()
+        .map_or(Index(after_slot), |(_, run)| run.last());
     let page = Page {
-        after: Index(after),
+        after: Index(after_slot),
         through: last_slot,
         last: true,
         chosen: Index::ZERO,
-        accepted,
+        accepted: accepted_runs,
     };
     Message::Promise {
         ballot,
@@ -62,11 +64,11 @@ fn promise(ballot: Ballot, after: u64, accepted: Vec<(Ballot, Run)>) -> Message 
     }
 }
 
-fn accept(ballot: Ballot, run: Run, chosen: u64) -> Message {
+fn accept(ballot: Ballot, run: Run, chosen_index: u64) -> Message {
     Message::Accept {
         ballot,
         run,
-        chosen: Index(chosen),
+        chosen: Index(chosen_index),
     }
 }
 
@@ -100,9 +102,9 @@ fn messages_from(cluster: &Cluster, from: u16) -> Vec<&Message> {
 /// Makes node 2 campaign, and returns its ballot.
 fn start_campaign(cluster: &mut Cluster) -> Ballot {
     cluster.ask(2, campaign_request(2));
-    let promised = cluster.status(2).promised;
-    assert_eq!(promised.node, NodeId(2));
-    promised
+    let promised_ballot = cluster.status(2).promised;
+    assert_eq!(promised_ballot.node, NodeId(2));
+    promised_ballot
 }
 
 /// Phase 1 is run once, however many slots follow [Lamport01 §3].
@@ -197,14 +199,17 @@ fn a_promise_counts_only_when_all_its_pages_have_come() {
     let mut cluster = Cluster::new(3, without_elections());
     let old_ballot = ballot(1, 1);
     let own_ballot = start_campaign(&mut cluster);
-    let page = |after, through, is_last, commands: &[&str]| Message::Promise {
+    let page = |after_slot, last_slot, is_last, commands: &[&str]| Message::Promise {
         ballot: own_ballot,
         page: Box::new(Page {
-            after: Index(after),
-            through: Index(through),
+            after: Index(after_slot),
+            through: Index(last_slot),
             last: is_last,
             chosen: Index::ZERO,
-            accepted: vec![(old_ballot, command_run(after + 1, old_ballot, commands))],
+            accepted: vec![(
+                old_ballot,
+                command_run(after_slot + 1, old_ballot, commands),
+            )],
         }),
     };
     cluster.receive(3, 2, page(0, 2, false, &["a", "b"]));
@@ -303,11 +308,11 @@ fn a_trimmed_acceptor_sends_its_snapshot() {
     let own_ballot = start_campaign(&mut cluster);
     cluster.stop(1);
     cluster.run(Duration::from_millis(10));
-    let trimmed = Message::Trimmed {
+    let trimmed_message = Message::Trimmed {
         ballot: own_ballot,
         through: Index(2),
     };
-    assert!(messages_from(&cluster, 3).contains(&&trimmed));
+    assert!(messages_from(&cluster, 3).contains(&&trimmed_message));
     let is_send_snapshot =
         |event: &Event| matches!(event, Event::SendSnapshot { to: NodeId(2), .. });
     assert!(cluster.events(3).any(is_send_snapshot));
@@ -501,9 +506,12 @@ mod planted {
                 super::a_slot_is_executed_only_if_it_was_accepted_under_the_leaders_ballot,
             ),
         ];
-        for (fault, claim) in claims {
+        for (fault, claim_test) in claims {
             FAULT.set(Some(fault));
-            assert!(catch_unwind(claim).is_err(), "{fault:?} goes unnoticed");
+            assert!(
+                catch_unwind(claim_test).is_err(),
+                "{fault:?} goes unnoticed"
+            );
         }
         FAULT.set(None);
     }

@@ -38,13 +38,13 @@ fn explore(precondition: fn(&State<MultiPaxos>) -> bool, reports_max: u8) -> Exp
         messages: 3,
         ..Bounds::default()
     };
-    let propose = Request::Propose {
+    let propose_request = Request::Propose {
         token: None,
         commands: Commands::one(b"x"),
     };
     Model::<MultiPaxos>::new(&Options::default(), &members, bounds)
         .expect("the options fit")
-        .ask(NodeId(1), propose)
+        .ask(NodeId(1), propose_request)
         .prepare(|node| node.may_rest(0))
         .begin_when(precondition)
         .reports(reports_max)

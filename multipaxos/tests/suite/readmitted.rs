@@ -28,33 +28,33 @@ fn entry(slot: u64, members: Option<Membership>) -> Run {
     let kind = members
         .as_ref()
         .map_or(EntryKind::Noop, |_| EntryKind::Membership);
-    let place = Place {
+    let position = Place {
         first: Index(slot),
         epoch: BALLOT.into(),
         kind,
         ..Place::default()
     };
     Run::single(
-        place,
+        position,
         &members.map_or_else(Vec::new, |membership| membership.to_entry()),
     )
 }
 
-/// The slots after `known_chosen` up to `chosen` of a group whose node 3 was its only voter, and
+/// The slots after `after_slot` up to `chosen_index` of a group whose node 3 was its only voter, and
 /// lost its disk.
-fn learn(cluster: &mut Cluster, known_chosen: u64, chosen: u64) {
+fn learn(cluster: &mut Cluster, after_slot: u64, chosen_index: u64) {
     let new_member = Member {
         disk: NEW_DISK,
         ..member(3)
     };
-    let (mut with_learner, mut with_voter) = (members(&[1, 2]), members(&[1, 2]));
-    with_learner.learners.push(new_member.clone());
-    with_voter.voters.push(new_member);
+    let (mut members_with_learner, mut members_with_voter) = (members(&[1, 2]), members(&[1, 2]));
+    members_with_learner.learners.push(new_member.clone());
+    members_with_voter.voters.push(new_member);
     let changes = [
         (2, members(&[3])),
         (4, members(&[1, 2])),
-        (ADMISSION_SLOT, with_learner),
-        (8, with_voter),
+        (ADMISSION_SLOT, members_with_learner),
+        (8, members_with_voter),
     ];
     let membership_at = |slot| {
         changes
@@ -62,20 +62,27 @@ fn learn(cluster: &mut Cluster, known_chosen: u64, chosen: u64) {
             .find(|(change_slot, _)| *change_slot == slot)
             .map(|(_, membership)| membership.clone())
     };
-    let runs = (known_chosen + 1..=chosen)
+    let runs = (after_slot + 1..=chosen_index)
         .map(|slot| entry(slot, membership_at(slot)))
         .collect();
-    let chosen = Index(chosen);
-    cluster.receive(1, 3, Message::Learn { runs, chosen });
+    let chosen_index = Index(chosen_index);
+    cluster.receive(
+        1,
+        3,
+        Message::Learn {
+            runs,
+            chosen: chosen_index,
+        },
+    );
 }
 
-/// Node 3 alone, which knows the slots up to `chosen`.
-fn isolated_node_3(disk: OwnDisk, chosen: u64) -> Cluster {
+/// Node 3 alone, which knows the slots up to `chosen_index`.
+fn isolated_node_3(disk: OwnDisk, chosen_index: u64) -> Cluster {
     let mut cluster = Cluster::new(3, options());
     cluster.stop(1);
     cluster.stop(2);
     cluster.set_own_disk(3, disk);
-    learn(&mut cluster, 0, chosen);
+    learn(&mut cluster, 0, chosen_index);
     cluster.sent.clear();
     cluster
 }
@@ -101,14 +108,19 @@ fn a_new_disk_does_not_lead_as_the_only_voter_of_an_old_membership() {
 
 #[test]
 fn a_disk_campaigns_only_if_the_membership_lists_it_as_a_voter() {
-    let campaigns = |disk, chosen| {
-        let (mut cluster, token, to) = (isolated_node_3(disk, chosen), Token(1), Some(NodeId(3)));
+    let does_campaign = |disk, chosen_index| {
+        let (mut cluster, token, to) = (
+            isolated_node_3(disk, chosen_index),
+            Token(1),
+            Some(NodeId(3)),
+        );
         cluster.ask(3, Request::TransferLeadership { token, to });
         has_sent(&cluster, |message| {
             matches!(message, Message::Prepare { .. })
         })
     };
-    let campaigns_by_chosen = |disk| [1, 7, 9].map(|chosen| campaigns(disk, chosen));
+    let campaigns_by_chosen =
+        |disk| [1, 7, 9].map(|chosen_index| does_campaign(disk, chosen_index));
     assert_eq!(
         campaigns_by_chosen(OwnDisk::replacement(NEW_DISK)),
         [false, false, true]
@@ -121,8 +133,8 @@ fn a_disk_campaigns_only_if_the_membership_lists_it_as_a_voter() {
 
 #[test]
 fn a_new_disk_promises_once_it_knows_its_admission() {
-    let promises = |chosen| {
-        let mut cluster = isolated_node_3(OwnDisk::replacement(NEW_DISK), chosen);
+    let does_promise = |chosen_index| {
+        let mut cluster = isolated_node_3(OwnDisk::replacement(NEW_DISK), chosen_index);
         let (ballot, after, released) = (BALLOT, Index::ZERO, Ballot::ZERO);
         cluster.receive(
             1,
@@ -138,7 +150,7 @@ fn a_new_disk_promises_once_it_knows_its_admission() {
         })
     };
     assert_eq!(
-        [1, ADMISSION_SLOT - 1, ADMISSION_SLOT].map(promises),
+        [1, ADMISSION_SLOT - 1, ADMISSION_SLOT].map(does_promise),
         [false, false, true]
     );
 }
@@ -146,7 +158,7 @@ fn a_new_disk_promises_once_it_knows_its_admission() {
 /// Any other leader would count the response for the lost disk, which may have promised a higher ballot.
 #[test]
 fn a_new_disk_responds_only_to_a_leader_that_knows_its_admission() {
-    let responses = |(own_chosen, leader_chosen)| {
+    let sends_ack_confirm_heartbeat = |(own_chosen, leader_chosen)| {
         let mut cluster = isolated_node_3(OwnDisk::replacement(NEW_DISK), own_chosen);
         let (ballot, run, chosen) = (BALLOT, entry(leader_chosen + 1, None), Index(leader_chosen));
         cluster.receive(
@@ -180,13 +192,16 @@ fn a_new_disk_responds_only_to_a_leader_that_knows_its_admission() {
             }),
         ]
     };
-    assert_eq!(responses((1, 1)), [false, false, false]);
+    assert_eq!(sends_ack_confirm_heartbeat((1, 1)), [false, false, false]);
     assert_eq!(
-        responses((9, ADMISSION_SLOT - 1)),
+        sends_ack_confirm_heartbeat((9, ADMISSION_SLOT - 1)),
         [false, false, true],
         "it asks the leader"
     );
-    assert_eq!(responses((9, ADMISSION_SLOT)), [true, true, false]);
+    assert_eq!(
+        sends_ack_confirm_heartbeat((9, ADMISSION_SLOT)),
+        [true, true, false]
+    );
 }
 
 #[test]
@@ -235,29 +250,30 @@ fn quorum_sizes_need_not_fit_the_list_of_a_readmitted_node() {
         phase2: Some(1),
         ..options()
     };
-    let fits = |node| Config::joining(NodeId(node), members(&[1, 2]), options.clone()).is_ok();
-    assert!(fits(3) && !fits(2));
+    let is_config_valid =
+        |node| Config::joining(NodeId(node), members(&[1, 2]), options.clone()).is_ok();
+    assert!(is_config_valid(3) && !is_config_valid(2));
 }
 
 #[test]
 fn a_new_node_catches_up_after_all_initial_members_were_replaced() {
     let mut cluster = Cluster::new(1, options());
-    let change = |cluster: &mut Cluster, leader, changes| {
+    let change_members = |cluster: &mut Cluster, leader, changes| {
         cluster.run(SECOND);
         let token = Token(7);
         cluster.ask(leader, Request::ChangeMembers { token, changes });
         cluster.run(SECOND);
     };
     cluster.start(2, Vec::new());
-    change(&mut cluster, 1, vec![MemberChange::AddLearner(member(2))]);
+    change_members(&mut cluster, 1, vec![MemberChange::AddLearner(member(2))]);
     let replace_node_1 = vec![
         MemberChange::Promote(NodeId(2)),
         MemberChange::Remove(NodeId(1)),
     ];
-    change(&mut cluster, 1, replace_node_1);
+    change_members(&mut cluster, 1, replace_node_1);
     cluster.stop(1);
     cluster.start(3, Vec::new());
-    change(&mut cluster, 2, vec![MemberChange::AddLearner(member(3))]);
+    change_members(&mut cluster, 2, vec![MemberChange::AddLearner(member(3))]);
     assert_eq!(cluster.committed(3), cluster.committed(2));
     // A node with a responsive leader sends no heartbeats to a removed node that is still running.
     cluster.sent.clear();

@@ -48,8 +48,10 @@ fn rejections(cluster: &Cluster, node: u16) -> Vec<Reason> {
 }
 
 fn committed_commands(cluster: &Cluster, node: u16) -> Vec<String> {
-    let committed = cluster.committed(node).into_iter();
-    committed.filter_map(|(_, command)| command).collect()
+    let committed_entries = cluster.committed(node).into_iter();
+    committed_entries
+        .filter_map(|(_, command)| command)
+        .collect()
 }
 
 /// Some node other than `node`.
@@ -95,18 +97,18 @@ fn a_new_node_learns_then_votes() {
         "three of four"
     );
     cluster.stop(4);
-    let chosen = cluster.status(leader).chosen;
+    let chosen_before = cluster.status(leader).chosen;
     cluster.propose(leader, "e");
     cluster.run(SECOND / 50);
     assert_eq!(
         cluster.status(leader).chosen,
-        chosen,
+        chosen_before,
         "two of four are none"
     );
 }
 
-/// Responds for `node` to the leader's newest heartbeat, with the chosen index `chosen`.
-fn respond_to_heartbeat(cluster: &mut Cluster, node: u16, leader: u16, chosen: Index) {
+/// Responds for `node` to the leader's newest heartbeat, with the chosen index `chosen_index`.
+fn respond_to_heartbeat(cluster: &mut Cluster, node: u16, leader: u16, chosen_index: Index) {
     let last_round = cluster.sent.iter().rev().find_map(|sent| match sent {
         (from, to, Message::Heartbeat { round }) if (*from, *to) == (leader, node) => Some(*round),
         _ => None,
@@ -115,7 +117,7 @@ fn respond_to_heartbeat(cluster: &mut Cluster, node: u16, leader: u16, chosen: I
         round: last_round.expect("the leader asks every member"),
         promised: Ballot::ZERO,
         leader: Ballot::ZERO,
-        chosen,
+        chosen: chosen_index,
     };
     cluster.receive(node, leader, message);
 }
@@ -131,23 +133,23 @@ fn a_learner_that_holds_nothing_may_not_vote() {
         change_request(vec![MemberChange::AddLearner(member(4))]),
     );
     cluster.run(SECOND);
-    let promote = || change_request(vec![MemberChange::Promote(NodeId(4))]);
+    let promote_request = || change_request(vec![MemberChange::Promote(NodeId(4))]);
     let too_far_behind = Reason::TooFarBehind { node: NodeId(4) };
-    cluster.ask(leader, promote());
+    cluster.ask(leader, promote_request());
     assert_eq!(
         rejections(&cluster, leader),
         std::slice::from_ref(&too_far_behind),
         "it never ran"
     );
     respond_to_heartbeat(&mut cluster, 4, leader, Index::ZERO);
-    cluster.ask(leader, promote());
+    cluster.ask(leader, promote_request());
     assert_eq!(
         rejections(&cluster, leader),
         [too_far_behind.clone(), too_far_behind.clone()]
     );
-    let chosen = cluster.status(leader).chosen;
-    respond_to_heartbeat(&mut cluster, 4, leader, chosen);
-    cluster.ask(leader, promote());
+    let chosen_index = cluster.status(leader).chosen;
+    respond_to_heartbeat(&mut cluster, 4, leader, chosen_index);
+    cluster.ask(leader, promote_request());
     assert_eq!(rejections(&cluster, leader).len(), 2, "it has everything");
 }
 
@@ -162,11 +164,11 @@ fn a_late_response_of_a_learner_counts_if_its_current_disk_sent_it() {
         change_request(vec![MemberChange::AddLearner(member(4))]),
     );
     cluster.run(SECOND);
-    let delayed_response = |promised, chosen| Message::Alive {
+    let delayed_response = |promised, chosen_index| Message::Alive {
         round: 1,
         promised,
         leader: Ballot::ZERO,
-        chosen,
+        chosen: chosen_index,
     };
     let ballot = cluster.status(leader).promised;
     let higher_ballot = Ballot {
@@ -177,8 +179,8 @@ fn a_late_response_of_a_learner_counts_if_its_current_disk_sent_it() {
     cluster.run(SECOND / 5);
     assert_eq!(cluster.status(leader).promised, ballot, "of another disk");
 
-    let chosen = cluster.status(leader).chosen;
-    cluster.receive(4, leader, delayed_response(ballot, chosen));
+    let chosen_index = cluster.status(leader).chosen;
+    cluster.receive(4, leader, delayed_response(ballot, chosen_index));
     cluster.ask(
         leader,
         change_request(vec![MemberChange::Promote(NodeId(4))]),
@@ -244,7 +246,7 @@ fn the_log_continues_and_members_carry_their_context() {
         let slots: Vec<u64> = cluster
             .committed(node)
             .iter()
-            .map(|committed| committed.0)
+            .map(|entry| entry.0)
             .collect();
         assert!(
             slots.windows(2).all(|pair| pair[1] == pair[0] + 1),
@@ -286,12 +288,12 @@ fn a_removed_leader_hands_over_and_disrupts_no_node() {
     let successors = cluster.leaders();
     assert_eq!(successors.len(), 1);
     assert!(!voters(&cluster, successors[0]).contains(&leader));
-    let promised = cluster.status(successors[0]).promised;
+    let promised_ballot = cluster.status(successors[0]).promised;
     cluster.run(10 * SECOND);
     assert_eq!(cluster.leaders(), successors);
     assert_eq!(
         cluster.status(successors[0]).promised,
-        promised,
+        promised_ballot,
         "no node campaigned"
     );
     cluster.propose(successors[0], "y");
@@ -388,10 +390,12 @@ fn a_change_is_rejected_if_another_is_pending_or_it_is_invalid() {
         leader,
         change_request(vec![MemberChange::Remove(NodeId(9))]),
     );
-    let index = cluster.status(leader).last;
+    let pending_index = cluster.status(leader).last;
     assert_eq!(
         rejections(&cluster, leader),
-        [Reason::ChangePending { index }]
+        [Reason::ChangePending {
+            index: pending_index
+        }]
     );
     cluster.run(SECOND / 5);
     let remove_all = (1..=3).map(|node| MemberChange::Remove(NodeId(node)));
@@ -535,7 +539,7 @@ fn a_removal_is_done_once_the_others_have_the_earlier_entries() {
         leader,
         change_request(vec![MemberChange::Remove(NodeId(leaving_node))]),
     );
-    let is_done = |cluster: &Cluster| {
+    let is_removal_done = |cluster: &Cluster| {
         cluster.events(leader).any(|event| match event {
             Event::MembersChanged { members, .. } => {
                 members.voters.len() == 2 && members.outgoing.is_empty()
@@ -543,10 +547,10 @@ fn a_removal_is_done_once_the_others_have_the_earlier_entries() {
             _ => false,
         })
     };
-    let mut rounds = 0;
-    while !is_done(&cluster) {
-        assert!(rounds < 5_000, "{:?}", rejections(&cluster, leader));
-        rounds += 1;
+    let mut elapsed_ms = 0;
+    while !is_removal_done(&cluster) {
+        assert!(elapsed_ms < 5_000, "{:?}", rejections(&cluster, leader));
+        elapsed_ms += 1;
         cluster.run(SECOND / 1_000);
     }
     let Index(membership_slot) = cluster.status(leader).members_entry;

@@ -27,7 +27,7 @@ fn request_change(cluster: &mut Cluster, leader: u16, changes: Vec<MemberChange>
     cluster.ask(leader, Request::ChangeMembers { token, changes });
 }
 
-fn place(slot: u64, kind: EntryKind) -> Place {
+fn slot_position(slot: u64, kind: EntryKind) -> Place {
     Place {
         first: Index(slot),
         epoch: Epoch::ZERO,
@@ -37,11 +37,14 @@ fn place(slot: u64, kind: EntryKind) -> Place {
 }
 
 fn membership_entry(slot: u64, members: &Membership) -> Run {
-    Run::single(place(slot, EntryKind::Membership), &members.to_entry())
+    Run::single(
+        slot_position(slot, EntryKind::Membership),
+        &members.to_entry(),
+    )
 }
 
 fn noop(slot: u64) -> Run {
-    Commands::one(b"").place(place(slot, EntryKind::Noop))
+    Commands::one(b"").place(slot_position(slot, EntryKind::Noop))
 }
 
 /// The former disk's promise to the leader does not bind the new disk.
@@ -53,12 +56,12 @@ fn a_new_disk_is_asked_for_its_own_promise() {
     let leader = cluster.leaders()[0];
     // Its promise came first, and completed the quorum.
     let replaced_node = if leader == 1 { 2 } else { 1 };
-    let change = |cluster: &mut Cluster, changes: Vec<MemberChange>| {
+    let change_members = |cluster: &mut Cluster, changes: Vec<MemberChange>| {
         request_change(cluster, leader, changes);
         cluster.run(one_second);
     };
     cluster.stop(replaced_node);
-    change(
+    change_members(
         &mut cluster,
         vec![MemberChange::Remove(NodeId(replaced_node))],
     );
@@ -66,13 +69,13 @@ fn a_new_disk_is_asked_for_its_own_promise() {
         cluster.start(node, Vec::new());
     }
     let additions = [replaced_node, 4].map(|node| MemberChange::AddLearner(member(node)));
-    change(&mut cluster, additions.to_vec());
-    let sent_before = cluster.sent.len();
+    change_members(&mut cluster, additions.to_vec());
+    let sent_count_before = cluster.sent.len();
     let promotions = [replaced_node, 4].map(|node| MemberChange::Promote(NodeId(node)));
-    change(&mut cluster, promotions.to_vec());
+    change_members(&mut cluster, promotions.to_vec());
     assert_eq!(cluster.leaders(), [leader]);
     assert_eq!(cluster.status(leader).voters.len(), 4);
-    let recipients = cluster.sent[sent_before..]
+    let recipients = cluster.sent[sent_count_before..]
         .iter()
         .filter_map(|sent| match sent {
             (from, to, Message::Prepare { .. }) if *from == leader => Some(*to),
@@ -130,19 +133,23 @@ fn a_blank_disk_returns_once_the_others_have_the_entries_of_the_lost_one() {
         memberships.any(|members| members.learners.iter().any(|m| m.node == NodeId(3)))
     };
     request_change(&mut cluster, 1, vec![MemberChange::Remove(NodeId(3))]);
-    let mut rounds = 0;
+    let mut attempt_count = 0;
     while !is_readmitted(&cluster) {
-        assert!(rounds < 1_000, "{:?}", rejections(&cluster, 1).last());
-        rounds += 1;
+        assert!(
+            attempt_count < 1_000,
+            "{:?}",
+            rejections(&cluster, 1).last()
+        );
+        attempt_count += 1;
         cluster.run(20 * MILLISECOND);
         request_change(&mut cluster, 1, vec![MemberChange::AddLearner(member(3))]);
     }
     cluster.start(3, Vec::new());
     cluster.stop(1);
     cluster.run(2_000 * MILLISECOND);
-    let committed = cluster.committed(1);
+    let leader_entries = cluster.committed(1);
     for (slot, command) in cluster.committed(2).into_iter().chain(cluster.committed(3)) {
-        let entry_in_slot = committed.iter().find(|(index, _)| *index == slot);
+        let entry_in_slot = leader_entries.iter().find(|(index, _)| *index == slot);
         assert!(
             entry_in_slot.is_none_or(|(_, existing_command)| *existing_command == command),
             "another command in slot {slot}"
@@ -165,28 +172,28 @@ fn a_candidate_that_learns_of_other_members_asks_them_again() {
     let (token, to) = (Token(8), Some(NodeId(1)));
     cluster.ask(1, Request::TransferLeadership { token, to });
     let ballot = cluster.status(1).promised;
-    let promise = |chosen, accepted: Vec<Run>| Message::Promise {
+    let promise = |chosen_index, accepted_runs: Vec<Run>| Message::Promise {
         ballot,
         page: Box::new(Page {
             after: Index::ZERO,
-            through: chosen,
+            through: chosen_index,
             last: true,
-            chosen,
-            accepted: accepted.into_iter().map(|run| (ballot, run)).collect(),
+            chosen: chosen_index,
+            accepted: accepted_runs.into_iter().map(|run| (ballot, run)).collect(),
         }),
     };
     cluster.receive(3, 1, promise(Index::ZERO, Vec::new()));
 
-    let without_third = members(&[1, 2, 4, 5]);
-    let with_learner = Membership {
+    let members_without_node_3 = members(&[1, 2, 4, 5]);
+    let members_with_learner = Membership {
         learners: vec![member(3)],
-        ..without_third.clone()
+        ..members_without_node_3.clone()
     };
     let all_voters = members(&[1, 2, 3, 4, 5]);
     let log = vec![
-        membership_entry(1, &without_third),
+        membership_entry(1, &members_without_node_3),
         noop(2),
-        membership_entry(3, &with_learner),
+        membership_entry(3, &members_with_learner),
         noop(4),
         membership_entry(5, &all_voters),
         noop(6),
@@ -214,12 +221,12 @@ fn cluster_grown_to_five() -> Cluster {
     make_leader(&mut cluster, 1);
     for node in [4, 5] {
         cluster.start(node, Vec::new());
-        let steps = [
+        let changes = [
             MemberChange::AddLearner(member(node)),
             MemberChange::Promote(NodeId(node)),
         ];
-        for step in steps {
-            request_change(&mut cluster, 1, vec![step]);
+        for change in changes {
+            request_change(&mut cluster, 1, vec![change]);
             cluster.run(500 * MILLISECOND);
         }
     }
@@ -227,7 +234,7 @@ fn cluster_grown_to_five() -> Cluster {
     cluster
 }
 
-fn remove(cluster: &mut Cluster, leader: u16, node: u16) {
+fn remove_member(cluster: &mut Cluster, leader: u16, node: u16) {
     request_change(cluster, leader, vec![MemberChange::Remove(NodeId(node))]);
     cluster.run(500 * MILLISECOND);
     let voters = cluster.status(leader).voters;
@@ -266,7 +273,7 @@ fn a_lost_disk_is_replaced_while_another_initial_member_is_down() {
         cluster.run(2_000 * MILLISECOND);
         make_leader(&mut cluster, 4);
         cluster.stop(3);
-        remove(&mut cluster, 4, 3);
+        remove_member(&mut cluster, 4, 3);
         if has_snapshot {
             take_snapshot(&mut cluster, 4);
         }
@@ -280,7 +287,7 @@ fn a_lost_disk_is_replaced_while_another_initial_member_is_down() {
 
 /// Five nodes have decided two hundred slots that node 3 lacks. The disks of 4 and 5 are lost. Node 4 has been added
 /// again, and is blank; with node 5 they would be a quorum of the five.
-fn with_two_disks_lost() -> Cluster {
+fn cluster_with_two_disks_lost() -> Cluster {
     let mut cluster = cluster_grown_to_five();
     let stale_records = cluster.stop(3);
     let command = "x".repeat(5_000);
@@ -297,14 +304,14 @@ fn with_two_disks_lost() -> Cluster {
         cluster.stop(node);
     }
     for node in [4, 5] {
-        remove(&mut cluster, 1, node);
+        remove_member(&mut cluster, 1, node);
     }
     add_learner(&mut cluster, 1, 4);
     cluster.run(500 * MILLISECOND);
     assert_eq!(rejections(&cluster, 1), []);
-    let (node_chosen, chosen) = (cluster.status(3).chosen, cluster.status(1).chosen);
+    let (node_chosen, leader_chosen) = (cluster.status(3).chosen, cluster.status(1).chosen);
     assert!(
-        node_chosen.0 + 50 < chosen.0,
+        node_chosen.0 + 50 < leader_chosen.0,
         "3 has caught up: {node_chosen}"
     );
     cluster
@@ -312,7 +319,7 @@ fn with_two_disks_lost() -> Cluster {
 
 #[test]
 fn a_snapshot_does_not_admit_a_blank_disk() {
-    let mut cluster = with_two_disks_lost();
+    let mut cluster = cluster_with_two_disks_lost();
     let too_far_behind = Reason::TooFarBehind { node: NodeId(3) };
     add_learner(&mut cluster, 1, 5);
     assert_eq!(
@@ -330,7 +337,7 @@ fn a_snapshot_does_not_admit_a_blank_disk() {
 /// Only the snapshot's membership history records that there were five voters.
 #[test]
 fn a_leader_that_starts_from_a_snapshot_admits_no_third_unsafe_voter() {
-    let mut cluster = with_two_disks_lost();
+    let mut cluster = cluster_with_two_disks_lost();
     take_snapshot(&mut cluster, 1);
     cluster.stop(3);
     let records = cluster.stop(1);
@@ -349,14 +356,14 @@ fn a_leader_trusts_no_report_of_a_lost_disk() {
     let mut cluster = cluster_grown_to_five();
     (1..=5).for_each(|node| cluster.cut(4, node));
     cluster.stop(3);
-    remove(&mut cluster, 1, 3);
+    remove_member(&mut cluster, 1, 3);
     add_learner(&mut cluster, 1, 3);
     cluster.run(500 * MILLISECOND);
     cluster.heal();
     cluster.run(500 * MILLISECOND);
     make_leader(&mut cluster, 4);
     cluster.stop(2);
-    remove(&mut cluster, 4, 2);
+    remove_member(&mut cluster, 4, 2);
     add_learner(&mut cluster, 4, 2);
     let too_far_behind = Reason::TooFarBehind { node: NodeId(3) };
     assert_eq!(rejections(&cluster, 4), [too_far_behind]);
@@ -372,7 +379,7 @@ fn a_leader_that_starts_from_a_snapshot_knows_who_has_voted_before() {
     let mut cluster = cluster_grown_to_five();
     for node in [2, 5] {
         cluster.stop(node);
-        remove(&mut cluster, 1, node);
+        remove_member(&mut cluster, 1, node);
     }
     let stale_records = cluster.stop(4);
     for _ in 0..5 {
@@ -384,7 +391,7 @@ fn a_leader_that_starts_from_a_snapshot_knows_who_has_voted_before() {
     cluster.run(500 * MILLISECOND);
     request_change(&mut cluster, 1, vec![MemberChange::Promote(NodeId(6))]);
     cluster.run(500 * MILLISECOND);
-    remove(&mut cluster, 1, 3);
+    remove_member(&mut cluster, 1, 3);
     cluster.stop(3);
     take_snapshot(&mut cluster, 1);
     let records = cluster.stop(1);
@@ -408,9 +415,9 @@ fn a_leader_that_starts_from_a_snapshot_knows_who_has_voted_before() {
         cluster.propose(leader, "another");
         cluster.run(500 * MILLISECOND);
     }
-    let committed = cluster.committed(1);
+    let node_1_entries = cluster.committed(1);
     for (slot, command) in cluster.committed(4) {
-        let entry_in_slot = committed.iter().find(|(index, _)| *index == slot);
+        let entry_in_slot = node_1_entries.iter().find(|(index, _)| *index == slot);
         assert!(
             entry_in_slot.is_none_or(|(_, existing_command)| *existing_command == command),
             "another command in slot {slot}"
@@ -439,7 +446,7 @@ fn the_end_of_a_configuration_is_durable_before_it_is_reported() {
     let config = MultiPaxos::config(&options, &initial_members, NodeId(2)).expect("it fits");
     let mut node = <MultiPaxos as Protocol>::recover(config, Boot(1), []).expect("a blank disk");
     let mut stepper = Stepper::new(Lsn::ZERO);
-    let mut learn = |runs: Vec<Run>| {
+    let mut learn_forces_write = |runs: Vec<Run>| {
         let chosen = runs.last().map_or(Index::ZERO, Run::last);
         let (from, message) = (NodeId(1), Message::Learn { runs, chosen });
         let input = Input::Receive { from, message };
@@ -447,9 +454,12 @@ fn the_end_of_a_configuration_is_durable_before_it_is_reported() {
         let (_, is_forced, _) = stepper.take_records();
         is_forced
     };
-    assert!(!learn(vec![membership_entry(1, &members(&[1, 2, 3, 4]))]));
+    assert!(!learn_forces_write(vec![membership_entry(
+        1,
+        &members(&[1, 2, 3, 4])
+    )]));
     // The initial members decide slot 2, and other voters decide from slot 5 on.
-    assert!(learn(vec![
+    assert!(learn_forces_write(vec![
         noop(2),
         membership_entry(3, &members(&[1, 2, 4]))
     ]));
@@ -472,7 +482,7 @@ fn lead_without_history(cluster: &mut Cluster) {
 
 #[test]
 fn a_leader_without_the_history_of_members_assumes_all_uninformed_nodes_voted() {
-    let mut cluster = with_two_disks_lost();
+    let mut cluster = cluster_with_two_disks_lost();
     cluster.stop(3);
     lead_without_history(&mut cluster);
     add_learner(&mut cluster, 1, 5);
@@ -491,8 +501,8 @@ fn a_leader_without_the_history_of_members_assumes_all_uninformed_nodes_voted() 
 #[test]
 fn a_leader_without_the_history_of_members_adds_a_node_while_one_voter_is_down() {
     let mut cluster = cluster_grown_to_five();
-    remove(&mut cluster, 1, 4);
-    remove(&mut cluster, 1, 5);
+    remove_member(&mut cluster, 1, 4);
+    remove_member(&mut cluster, 1, 5);
     cluster.stop(3);
     lead_without_history(&mut cluster);
     add_learner(&mut cluster, 1, 6);
@@ -563,13 +573,13 @@ fn a_deposed_leader_reports_its_own_removal_only_once_the_others_have_caught_up(
     let chosen = Index(last_slot);
     cluster.receive(2, 1, Message::Learn { runs, chosen });
     assert_eq!(cluster.status(1).voters, [2, 3].map(NodeId));
-    let is_final = |event: &Event| match event {
+    let is_removal_reported = |event: &Event| match event {
         Event::MembersChanged { index, members } => {
             index.0 == first_slot && members.outgoing.is_empty()
         }
         _ => false,
     };
-    assert!(!cluster.events(1).any(is_final));
+    assert!(!cluster.events(1).any(is_removal_reported));
 }
 
 /// Nodes 4 and 5 may be a quorum of a configuration that the leader has forgotten.
@@ -579,7 +589,7 @@ fn a_leader_without_the_history_of_members_replaces_no_disk_while_a_member_is_un
     let records = cluster.stop(4);
     lead_without_history(&mut cluster);
     cluster.stop(5);
-    remove(&mut cluster, 1, 5);
+    remove_member(&mut cluster, 1, 5);
     add_learner(&mut cluster, 1, 5);
     let expected = [Reason::TooFarBehind { node: NodeId(4) }];
     assert_eq!(rejections(&cluster, 1), expected);

@@ -44,8 +44,10 @@ fn applied_after_recovery(records: Vec<Record>) -> Vec<String> {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.stop(3);
     cluster.start(3, records);
-    let committed = cluster.committed(3).into_iter();
-    committed.filter_map(|(_, command)| command).collect()
+    let committed_entries = cluster.committed(3).into_iter();
+    committed_entries
+        .filter_map(|(_, command)| command)
+        .collect()
 }
 
 /// To shorten the log, the snapshot's record was rewritten after the entries that follow it.
@@ -75,19 +77,19 @@ fn the_entries_after_a_snapshot_are_recovered_wherever_its_record_is() {
 /// slots.
 #[test]
 fn a_value_chosen_after_an_old_release_forgot_an_entry_counts() {
-    let learned = Record::Learned {
+    let learned_record = Record::Learned {
         run: entry("forgotten", ballot(1)),
     };
-    let accepted = Record::Accepted {
+    let accepted_record = Record::Accepted {
         ballot: ballot(2),
         run: entry("chosen since", ballot(2)),
     };
-    let chosen = Record::Chosen { through: Index(2) };
-    let records = [learned, snapshot(), accepted, chosen];
+    let chosen_record = Record::Chosen { through: Index(2) };
+    let records = [learned_record, snapshot(), accepted_record, chosen_record];
     assert_eq!(applied_after_recovery(records.to_vec()), ["chosen since"]);
-    let [learned, snapshot, accepted, chosen] = records;
+    let [learned_record, snapshot, accepted_record, chosen_record] = records;
     // The snapshot's record has been rewritten again since.
-    let records = vec![learned, accepted, snapshot, chosen];
+    let records = vec![learned_record, accepted_record, snapshot, chosen_record];
     assert_eq!(applied_after_recovery(records), ["chosen since"]);
 }
 
@@ -122,8 +124,8 @@ fn a_log_is_shortened_and_loses_nothing() {
         let records = cluster.stop(lagging_node);
         cluster.start(lagging_node, records.clone());
         cluster.input(lagging_node, Input::Reclaim(Lsn(records.len() as u64 + 1)));
-        let committed = cluster.committed(lagging_node);
-        assert_eq!(committed.last(), committed_before.last());
+        let committed_after = cluster.committed(lagging_node);
+        assert_eq!(committed_after.last(), committed_before.last());
     }
 }
 
@@ -175,20 +177,20 @@ impl Outlet<Message, Event> for DeliveryRecorder {
 #[test]
 fn no_value_is_delivered_until_the_value_that_it_replaces_is_gone_from_the_disk() {
     let (run, chosen) = (entry("chosen", ballot(2)), Index(2));
-    let accept = Message::Accept {
+    let accept_message = Message::Accept {
         ballot: ballot(2),
         run: run.clone(),
         chosen,
     };
-    let learn = Message::Learn {
+    let learn_message = Message::Learn {
         runs: vec![run],
         chosen,
     };
     for (message, has_stale_value) in [
-        (&accept, true),
-        (&learn, true),
-        (&accept, false),
-        (&learn, false),
+        (&accept_message, true),
+        (&learn_message, true),
+        (&accept_message, false),
+        (&learn_message, false),
     ] {
         let stale_record = Record::Accepted {
             ballot: ballot(1),

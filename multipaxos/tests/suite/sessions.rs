@@ -47,7 +47,7 @@ impl ServiceCluster {
     }
 
     fn with_options(options: Options, limits: Limits) -> Self {
-        let application = |node| {
+        let make_application = |node| {
             let service = LogService::new(NodeId(node), KeyValue::default(), limits);
             let application = Application {
                 service,
@@ -59,7 +59,7 @@ impl ServiceCluster {
         };
         Self {
             cluster: Cluster::new(3, options),
-            applications: (1..=3).map(application).collect(),
+            applications: (1..=3).map(make_application).collect(),
             call_count: 0,
         }
     }

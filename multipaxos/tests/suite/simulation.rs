@@ -73,15 +73,18 @@ fn reads_from_a_lease_are_fresh_while_clocks_are_off() {
         ],
         ..Settings::default()
     };
-    let mut skew_faults = 0;
+    let mut skew_fault_count = 0;
     for seed in 0..150 {
         let configure_lease =
             |options: &mut multipaxos::Options| enable_lease(options, 4 + seed as u32 % 20);
         let outcome = run_with::<MultiPaxos>(seed, &settings, &configure_lease, None);
         assert!(outcome.violation.is_none(), "{}", replay_hint(&outcome));
-        skew_faults += outcome.faults.get(&FaultKind::Skew).copied().unwrap_or(0);
+        skew_fault_count += outcome.faults.get(&FaultKind::Skew).copied().unwrap_or(0);
     }
-    assert!(skew_faults > 300, "few clocks were off: {skew_faults}");
+    assert!(
+        skew_fault_count > 300,
+        "few clocks were off: {skew_fault_count}"
+    );
 }
 
 #[cfg(feature = "faults")]

@@ -15,16 +15,16 @@ use std::{
 
 /// The snapshots that are kept, and those that the service has restored.
 #[derive(Clone, Default)]
-struct Disk(Arc<Mutex<(Vec<SnapshotId>, Vec<SnapshotId>)>>);
+struct SnapshotRecorder(Arc<Mutex<(Vec<SnapshotId>, Vec<SnapshotId>)>>);
 
-impl Disk {
+impl SnapshotRecorder {
     fn lock(&self) -> MutexGuard<'_, (Vec<SnapshotId>, Vec<SnapshotId>)> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Deletes a snapshot as soon as it may.
-impl SnapshotKeeper for Disk {
+impl SnapshotKeeper for SnapshotRecorder {
     fn keep(&self, _: Manifest, _: Chunks) {}
     fn send(&self, _: NodeId, _: Epoch, _: Manifest) {}
     fn open(&self, manifest: &Manifest) -> Result<Chunks, String> {
@@ -38,7 +38,7 @@ impl SnapshotKeeper for Disk {
 }
 
 /// A state machine that only restores snapshots.
-impl Service<MultiPaxos> for Disk {
+impl Service<MultiPaxos> for SnapshotRecorder {
     fn call(&mut self, _: Time, _: Call, _: &mut Outbox<MultiPaxos>) {}
 
     fn event(&mut self, _: Time, event: Event, out: &mut Outbox<MultiPaxos>) {
@@ -71,11 +71,11 @@ async fn assert_both_snapshots_are_restored(placement: Placement) {
         elections: false,
         ..multipaxos::Options::default()
     };
-    let parts = runtime::parts::<MultiPaxos>(3, &protocol_options, &options);
-    let parts = parts.into_iter().next().expect("three nodes");
-    let (disk, reports) = (Disk::default(), SnapshotReports::default());
+    let node_parts = runtime::parts::<MultiPaxos>(3, &protocol_options, &options);
+    let node_parts = node_parts.into_iter().next().expect("three nodes");
+    let (recorder, reports) = (SnapshotRecorder::default(), SnapshotReports::default());
     let both_ids = [SnapshotId(1), SnapshotId(2)];
-    disk.lock().0.extend(both_ids);
+    recorder.lock().0.extend(both_ids);
     for id in both_ids {
         let manifest = Manifest {
             id,
@@ -89,22 +89,22 @@ async fn assert_both_snapshots_are_restored(placement: Placement) {
         reports.tell(SnapshotReport::Received { from, manifest });
     }
     let snapshots = Snapshots {
-        keeper: Arc::new(disk.clone()),
+        keeper: Arc::new(recorder.clone()),
         reports,
     };
     let node = runtime::start_on(
-        parts,
-        Box::new(disk.clone()),
+        node_parts,
+        Box::new(recorder.clone()),
         Some(snapshots),
         &Default::default(),
     );
     let node = node.expect("it starts");
     let deadline = Instant::now() + Duration::from_secs(60);
-    while disk.lock().0.len() > 1 || disk.lock().1.len() < 2 {
-        assert!(Instant::now() < deadline, "{:?}", disk.lock());
+    while recorder.lock().0.len() > 1 || recorder.lock().1.len() < 2 {
+        assert!(Instant::now() < deadline, "{:?}", recorder.lock());
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    assert_eq!(*disk.lock(), (vec![both_ids[1]], both_ids.to_vec()));
+    assert_eq!(*recorder.lock(), (vec![both_ids[1]], both_ids.to_vec()));
     node.shutdown().await.expect("it has not failed");
 }
 

@@ -51,9 +51,9 @@ fn the_slots_are_retained_longer_for_a_larger_snapshot() {
         transfer.disconnect();
         transfer.commit(4, 1);
         transfer.cluster.run(Duration::from_secs(60));
-        let base = transfer.reclaim();
+        let compacted_index = transfer.reclaim();
         assert_eq!(
-            base == transfer.first.index,
+            compacted_index == transfer.first.index,
             is_retained,
             "{snapshot_bytes} bytes"
         );

@@ -157,11 +157,11 @@ fn create_files(
     create_result.with_context(|| format!("cannot create {}", staging_dir.display()))?;
     let install_result = write(&staging_dir, cluster, node_count, validity).and_then(|()| {
         let entries = fs::read_dir(&staging_dir)?;
-        let names = entries.map(|entry| entry.map(|entry| entry.file_name()));
-        let mut names = names.collect::<Result<Vec<_>, _>>()?;
+        let file_names = entries.map(|entry| entry.map(|entry| entry.file_name()));
+        let mut file_names = file_names.collect::<Result<Vec<_>, _>>()?;
         // Copy `ca.key` last. Until it is in place, an interrupted command can be repeated.
-        names.sort_by_key(|name| name == "ca.key");
-        for name in names {
+        file_names.sort_by_key(|name| name == "ca.key");
+        for name in file_names {
             let file = directory.join(&name);
             copy_new(&staging_dir.join(&name), &file)
                 .with_context(|| format!("cannot write {}", file.display()))?;
@@ -179,14 +179,17 @@ fn create_files(
 }
 
 /// Copies a file to a path that must not exist yet.
-fn copy_new(from: &Path, to: &Path) -> io::Result<()> {
-    let (text, permissions) = (fs::read(from)?, fs::metadata(from)?.permissions());
+fn copy_new(source_path: &Path, target_path: &Path) -> io::Result<()> {
+    let (contents, permissions) = (
+        fs::read(source_path)?,
+        fs::metadata(source_path)?.permissions(),
+    );
     let mut options = File::options();
     let options = options.write(true).create_new(true);
-    let mut file = options.mode(permissions.mode()).open(to)?;
+    let mut file = options.mode(permissions.mode()).open(target_path)?;
     // Set the mode explicitly, because the umask applied at creation.
     file.set_permissions(permissions)?;
-    file.write_all(&text)?;
+    file.write_all(&contents)?;
     file.sync_all()
 }
 
@@ -249,7 +252,9 @@ fn renew(directory: &Path, validity: Duration) -> anyhow::Result<u8> {
     let mut failures = Vec::new();
     for file in &listing.with_keys {
         match authority.renew(file, &file.with_extension("key"), validity) {
-            Ok(name) => crate::output::showln!("{}  {}", name.role, file.display()),
+            Ok(certificate_name) => {
+                crate::output::showln!("{}  {}", certificate_name.role, file.display())
+            }
             // A wrong clock affects all certificates, so stop here.
             Err(error @ NetError::ClockBehind { .. }) => return Err(refused(error)),
             Err(error) => {

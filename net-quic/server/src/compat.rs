@@ -8,10 +8,10 @@ pub(crate) fn is_identity_mismatch(error: &CallError) -> bool {
     matches!(error, CallError::Unreachable { reason, .. } if reason.contains("certificate"))
 }
 
-/// Reads [`paxos::Status::preempted`] from the `status` field of a node's report, which holds the
+/// Reads [`paxos::Status::preempted`] from the `status_text` field of a node's report, which holds the
 /// protocol's `Debug` output. `None` for protocols that do not count lost ballots.
-pub(crate) fn lost_ballots(status: &str) -> Option<u64> {
-    let (_, rest) = status.split_once(" preempted: ")?;
+pub(crate) fn lost_ballots(status_text: &str) -> Option<u64> {
+    let (_, rest) = status_text.split_once(" preempted: ")?;
     rest.split(',').next()?.parse().ok()
 }
 

@@ -3,6 +3,7 @@
 use std::{fmt, process::ExitCode};
 
 /// Success.
+#[doc(alias = "SUCCESS")]
 pub const DONE: u8 = 0;
 /// A run failed, a check found a violation, or a log is damaged.
 pub const FAILED: u8 = 1;
@@ -31,13 +32,15 @@ pub fn refusal(message: impl Into<String>) -> anyhow::Error {
 }
 
 /// Turns any error into a [`Refusal`], with its causes in the one line.
+#[doc(alias = "into_refusal")]
 pub fn refused(error: impl Into<anyhow::Error>) -> anyhow::Error {
     refusal(one_line(&error.into()))
 }
 
 /// An error and its causes in one line.
+#[doc(alias = "format_error_chain")]
 pub fn one_line(error: &anyhow::Error) -> String {
-    let mut parts: Vec<String> = Vec::new();
+    let mut messages: Vec<String> = Vec::new();
     for cause in error.chain() {
         let text = cause
             .to_string()
@@ -45,14 +48,18 @@ pub fn one_line(error: &anyhow::Error) -> String {
             .collect::<Vec<_>>()
             .join(" ");
         // Many errors repeat the text of their source.
-        if parts.last().is_none_or(|last| !last.ends_with(&text)) {
-            parts.push(text);
+        if messages
+            .last()
+            .is_none_or(|last_message| !last_message.ends_with(&text))
+        {
+            messages.push(text);
         }
     }
-    parts.join(": ")
+    messages.join(": ")
 }
 
 /// Prints an error, if there is one, flushes a node's log, and returns the exit status.
+#[doc(alias = "report_exit_code")]
 pub fn status(result: anyhow::Result<u8>) -> ExitCode {
     let status = match result {
         Ok(status) => ExitCode::from(status),

@@ -75,8 +75,11 @@ fn renewal_restarts_the_lease() {
     assert_eq!(service.locks["door".as_bytes()].holder, 10);
     tick(&mut service, 55, 301);
     assert_eq!(service.locks["door".as_bytes()].holder, 40);
-    let keep = Operation::Keep { session: 10 };
-    assert_eq!(execute(&mut service, 56, &keep), Outcome::NoSession {});
+    let keep_alive = Operation::Keep { session: 10 };
+    assert_eq!(
+        execute(&mut service, 56, &keep_alive),
+        Outcome::NoSession {}
+    );
 }
 
 /// Every replica must reach the same state, even from a log written by an earlier version.
@@ -86,12 +89,15 @@ fn session_in_an_old_log_keeps_its_expiry() {
     tick(&mut service, 1, 100);
     execute(&mut service, 10, &Operation::EarlierOpen { lease: 100 });
     tick(&mut service, 11, 199);
-    let keep = Operation::EarlierKeep { session: 10 };
-    assert_eq!(execute(&mut service, 12, &keep), Outcome::Done {});
+    let keep_alive = Operation::EarlierKeep { session: 10 };
+    assert_eq!(execute(&mut service, 12, &keep_alive), Outcome::Done {});
     tick(&mut service, 13, 298);
     assert!(service.sessions.contains_key(&10));
     tick(&mut service, 14, 299);
-    assert_eq!(execute(&mut service, 15, &keep), Outcome::NoSession {});
+    assert_eq!(
+        execute(&mut service, 15, &keep_alive),
+        Outcome::NoSession {}
+    );
 }
 
 /// The client starts the lease when it sends the request, which may be just before a tick.
@@ -107,8 +113,8 @@ fn lock_is_not_reassigned_while_the_holder_considers_it_valid() {
     assert_eq!(service.locks["door".as_bytes()].holder, 10);
     tick(&mut service, 31, 1_150);
     // At 1249. The last tick is delivered again.
-    let keep = Operation::Keep { session: 10 };
-    assert_eq!(execute(&mut service, 32, &keep), Outcome::Done {});
+    let keep_alive = Operation::Keep { session: 10 };
+    assert_eq!(execute(&mut service, 32, &keep_alive), Outcome::Done {});
     tick(&mut service, 33, 1_150);
     tick(&mut service, 34, 1_250);
     tick(&mut service, 35, 2_200);
@@ -121,9 +127,11 @@ fn lock_is_kept_if_its_lease_overflows_the_clock() {
     tick(&mut service, 1, 0);
     tick(&mut service, 2, 5);
     enqueue(&mut service, 10, u64::MAX);
-    let mut restored = Service::default();
-    restored.restore(service.snapshot()).expect("just written");
-    for mut replica in [service, restored] {
+    let mut restored_service = Service::default();
+    restored_service
+        .restore(service.snapshot())
+        .expect("just written");
+    for mut replica in [service, restored_service] {
         tick(&mut replica, 20, u64::MAX);
         assert_eq!(replica.locks["door".as_bytes()].holder, 10);
     }
@@ -160,7 +168,7 @@ fn operation() -> impl Strategy<Value = Operation> {
         name().prop_map(|name| Operation::Holder { name }),
         (name(), edge_case_number())
             .prop_map(|(prefix, after)| Operation::Events { prefix, after }),
-        edge_case_number().prop_map(|amount| Operation::Raise { by: amount }),
+        edge_case_number().prop_map(|index_offset| Operation::Raise { by: index_offset }),
         (edge_case_number(), edge_case_number()).prop_map(|(term, leader_time)| {
             let epoch = Epoch::of_term(term);
             Operation::Tick {
@@ -177,16 +185,16 @@ proptest! {
     #[test]
     fn no_client_command_crashes_the_lock_service(
         operations in proptest::collection::vec(operation(), 0..40),
-        noise in proptest::collection::vec(any::<u8>(), 0..40),
+        random_bytes in proptest::collection::vec(any::<u8>(), 0..40),
     ) {
         let mut service = Service::default();
         for (index, operation) in (1..).zip(&operations) {
             execute(&mut service, index, operation);
         }
-        service.apply(Index(100), &noise);
-        let mut restored = Service::default();
-        restored.restore(service.snapshot()).expect("just written");
-        prop_assert_eq!(restored, service);
+        service.apply(Index(100), &random_bytes);
+        let mut restored_service = Service::default();
+        restored_service.restore(service.snapshot()).expect("just written");
+        prop_assert_eq!(restored_service, service);
     }
 }
 
@@ -194,20 +202,22 @@ proptest! {
 #[test]
 fn raise_after_a_restore_yields_tokens_above_all_earlier_ones() {
     let service = service();
-    let mut restored = Service::default();
-    restored.restore(service.snapshot()).expect("just written");
+    let mut restored_service = Service::default();
+    restored_service
+        .restore(service.snapshot())
+        .expect("just written");
     assert_eq!(
-        execute(&mut restored, 42, &Operation::Raise { by: 1_000 }),
+        execute(&mut restored_service, 42, &Operation::Raise { by: 1_000 }),
         Outcome::Done {}
     );
     // The clock is behind the one used for the previous raise.
-    let outcome = execute(&mut restored, 42, &Operation::Raise { by: 999 });
+    let outcome = execute(&mut restored_service, 42, &Operation::Raise { by: 999 });
     assert_eq!(outcome, Outcome::NotRaised { above: 1_000 });
     let mut second_copy = Service::default();
     second_copy
-        .restore(restored.snapshot())
+        .restore(restored_service.snapshot())
         .expect("just written");
-    for mut replica in [restored, second_copy] {
+    for mut replica in [restored_service, second_copy] {
         let Outcome::Session { session } = execute(&mut replica, 43, &Operation::Open { lease: 9 })
         else {
             panic!("expected an opened session");
@@ -228,9 +238,11 @@ fn everything_survives_a_snapshot() {
     tick(&mut service, 49, 50);
     tick(&mut service, 50, 200);
     enqueue(&mut service, 60, 100);
-    let mut restored = Service::default();
-    restored.restore(service.snapshot()).expect("just written");
-    assert_eq!(restored, service);
+    let mut restored_service = Service::default();
+    restored_service
+        .restore(service.snapshot())
+        .expect("just written");
+    assert_eq!(restored_service, service);
 }
 
 #[test]
@@ -260,15 +272,17 @@ fn locks_with_long_names_do_not_fill_the_memory() {
     }
     let snapshot_bytes: usize = service.snapshot().map(|piece| piece.len()).sum();
     assert!(snapshot_bytes < 8 << 20, "{snapshot_bytes}");
-    let mut restored = Service::default();
-    restored.restore(service.snapshot()).expect("just written");
-    assert_eq!(restored, service);
+    let mut restored_service = Service::default();
+    restored_service
+        .restore(service.snapshot())
+        .expect("just written");
+    assert_eq!(restored_service, service);
     let events_query = |after| Operation::Events {
         prefix: Bytes::new(),
         after,
     };
-    let old_events_outcome = execute(&mut restored, 202, &events_query(100));
+    let old_events_outcome = execute(&mut restored_service, 202, &events_query(100));
     assert_eq!(old_events_outcome, Outcome::Forgotten { until: 201 });
-    let new_events_outcome = execute(&mut restored, 203, &events_query(199));
+    let new_events_outcome = execute(&mut restored_service, 203, &events_query(199));
     assert!(matches!(new_events_outcome, Outcome::Events { events, .. } if events.len() == 2));
 }

@@ -161,19 +161,19 @@ impl Cluster {
 
     /// The entries delivered to a node's application, in order.
     pub(crate) fn committed(&self, node: u16) -> Vec<CommittedEntry> {
-        let mut committed = Vec::new();
+        let mut committed_entries = Vec::new();
         for event in self.events(node) {
             let Event::Committed(run) = event else {
                 continue;
             };
             for (offset, payload) in run.iter().enumerate() {
-                let Index(first) = run.first();
+                let Index(first_index) = run.first();
                 let command = (run.kind() == EntryKind::Command)
                     .then(|| String::from_utf8_lossy(payload).into_owned());
-                committed.push((first + offset as u64, command));
+                committed_entries.push((first_index + offset as u64, command));
             }
         }
-        committed
+        committed_entries
     }
 
     /// The events of all incarnations of a node.

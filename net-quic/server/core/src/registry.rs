@@ -11,6 +11,7 @@ pub trait Visitor {
 /// A list of algorithms. [`Shipped`] lists those of this repository.
 pub trait Registry: 'static {
     /// Visits all algorithms, always in the same order.
+    #[doc(alias = "visit_all")]
     fn each(visitor: &mut impl Visitor);
 
     /// Their names.
@@ -20,6 +21,7 @@ pub trait Registry: 'static {
     }
 
     /// Visits the first algorithm called `name`. Returns false if there is none.
+    #[doc(alias = "visit_named")]
     fn named(name: &str, visitor: &mut impl Visitor) -> bool {
         let mut first_named = FirstNamed::new(name, visitor);
         Self::each(&mut first_named);
@@ -63,7 +65,8 @@ impl<'a, V> FirstNamed<'a, V> {
 
     /// The visitor, if it is to visit the algorithm called `name`.
     pub fn select(&mut self, name: &str) -> Option<&mut V> {
-        self.name.take_if(|requested| *requested == name)?;
+        self.name
+            .take_if(|requested_name| *requested_name == name)?;
         Some(self.visitor)
     }
 
@@ -100,6 +103,7 @@ macro_rules! shipped_algorithms {
 /// The algorithms of this repository.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
+#[doc(alias = "BuiltinAlgorithms")]
 pub enum Shipped {}
 
 impl Registry for Shipped {

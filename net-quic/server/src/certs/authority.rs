@@ -62,12 +62,12 @@ pub(super) fn replace(directory: &Path) -> anyhow::Result<u8> {
             "resuming with the new CA from an earlier `--replace ca`. {leak_hint}"
         );
     }
-    let (old_cas, copy_again_note) = match ca_count_after {
+    let (old_cas_phrase, copy_again_note) = match ca_count_after {
         0..=2 => ("the old CA", ""),
         _ => ("the earlier CAs", ", even if you have copied it before"),
     };
     crate::output::eshowln!(
-        "{} contains {old_cas} and the new one. Copy it to all nodes and clients{copy_again_note}. {RELOAD_HINT}. \
+        "{} contains {old_cas_phrase} and the new one. Copy it to all nodes and clients{copy_again_note}. {RELOAD_HINT}. \
          Once all have loaded it, run {}",
         ca_path.display(),
         command_line(directory, "--renew")
@@ -91,8 +91,7 @@ fn is_about_key(error: &NetError, key_file: &Path) -> bool {
 fn has_issued_any(authority: &ClusterCa, directory: &Path) -> bool {
     // Listing fails if there are no certificates.
     let listing = Listing::of(directory).ok();
-    let files =
-        listing.map(|certificates| [certificates.with_keys, certificates.without_keys].concat());
+    let files = listing.map(|listing| [listing.with_keys, listing.without_keys].concat());
     files.into_iter().flatten().any(|file| {
         // An unreadable file may belong to another program.
         let chain = certificates_in(&file).unwrap_or_default();
@@ -125,13 +124,13 @@ pub(super) fn drop_old(directory: &Path) -> anyhow::Result<u8> {
     let _lock = lock_directory(directory);
     let authority = ClusterCa::load(directory).map_err(refused)?;
     let listing = Listing::of(directory)?;
-    let with_keys = listing.with_keys.iter().map(|file| (file, ""));
-    let without_keys = listing.without_keys.iter().map(|file| {
+    let files_with_keys = listing.with_keys.iter().map(|file| (file, ""));
+    let files_without_keys = listing.without_keys.iter().map(|file| {
         let first_step =
             "copy its key here, or remove the certificate if it is no longer used; then ";
         (file, first_step)
     });
-    for (file, first_step) in with_keys.chain(without_keys) {
+    for (file, first_step) in files_with_keys.chain(files_without_keys) {
         let chain = certificates_in(file).map_err(refused)?;
         let leaf = chain.first().map(|der| der[..].into());
         if !leaf.is_some_and(|leaf| authority.has_issued(&leaf)) {

@@ -63,6 +63,6 @@ fn is_leaf_certificate(file: &Path) -> Option<bool> {
     let Ok(chain) = certificates_in(file) else {
         return Some(true);
     };
-    let name = Name::of(&chain.first()?[..].into());
-    Some(name.is_ok_and(|name| name.role != Role::Authority))
+    let certificate_name = Name::of(&chain.first()?[..].into());
+    Some(certificate_name.is_ok_and(|certificate_name| certificate_name.role != Role::Authority))
 }

@@ -25,23 +25,23 @@ const CRL_LABEL: &str = "X509 CRL";
 ///
 /// # Errors
 /// A refusal if there is no such identity, or a file cannot be written.
-pub(super) fn run(directory: &Path, name: &str, validity: Duration) -> anyhow::Result<u8> {
+pub(super) fn run(directory: &Path, identity_name: &str, validity: Duration) -> anyhow::Result<u8> {
     // Without the lock, a concurrent command could write a CRL that lacks this one's certificates.
     let _lock = lock_directory(directory);
     let files = Files {
-        certificate: directory.join(format!("{name}.pem")),
-        key: directory.join(format!("{name}.key")),
+        certificate: directory.join(format!("{identity_name}.pem")),
+        key: directory.join(format!("{identity_name}.key")),
         authority: directory.join("ca.pem"),
     };
-    let not_found = || {
+    let not_found_error = || {
         refusal(format!(
-            "--replace {name}: {} has no certificate of a node, a client or an operator of that name",
+            "--replace {identity_name}: {} has no certificate of a node, a client or an operator of that name",
             directory.display()
         ))
     };
     // A `.pem` file without a key may be something else, such as this command's CRL.
     if !files.certificate.exists() || !files.key.exists() {
-        return Err(not_found());
+        return Err(not_found_error());
     }
     let authority = ClusterCa::load(directory).map_err(refused)?;
     // Do not read the key: after an interruption it may not match the new certificate.
@@ -49,17 +49,19 @@ pub(super) fn run(directory: &Path, name: &str, validity: Duration) -> anyhow::R
     let old_name = old_certificates
         .first()
         .and_then(|der| Name::of(&der[..].into()).ok());
-    let role = old_name.map(|name| name.role);
+    let role = old_name.map(|certificate_name| certificate_name.role);
     let role = role.filter(|role| *role != Role::Authority);
-    let role = role.ok_or_else(not_found)?;
+    let role = role.ok_or_else(not_found_error)?;
     // Also revoke earlier certificates for the same key, which stay valid until they expire.
-    let archive_path = directory.join(format!("{name}.old.pem"));
+    let archive_path = directory.join(format!("{identity_name}.old.pem"));
     if archive_path.exists() || archive_path.is_symlink() {
         old_certificates.extend(certificates_in(&archive_path).map_err(refused)?);
     }
     // The file may hold the whole chain. Revoking the CA certificate would lock out every node that
     // presents its chain.
-    old_certificates.retain(|der| Name::of(&der[..].into()).is_ok_and(|name| name.role == role));
+    old_certificates.retain(|der| {
+        Name::of(&der[..].into()).is_ok_and(|certificate_name| certificate_name.role == role)
+    });
     let crl_path = directory.join("revoked.pem");
     let old_crl_text = read_crl_text(&crl_path).map_err(refused)?;
     let owner = match role {
@@ -77,14 +79,14 @@ pub(super) fn run(directory: &Path, name: &str, validity: Duration) -> anyhow::R
     crate::output::showln!("{role}  {}", files.certificate.display());
     crate::output::showln!("revoked  {}", crl_path.display());
     crate::output::eshowln!(
-        "copy {name}.pem and {name}.key to {owner} first, and revoked.pem next to every ca.pem once they are in use. {RELOAD_HINT}"
+        "copy {identity_name}.pem and {identity_name}.key to {owner} first, and revoked.pem next to every ca.pem once they are in use. {RELOAD_HINT}"
     );
     Ok(DONE)
 }
 
 /// The PEM text of the CRL file, or an empty string if it does not exist yet.
 fn read_crl_text(crl_path: &Path) -> anyhow::Result<String> {
-    let read = || match fs::read(crl_path) {
+    let read_file = || match fs::read(crl_path) {
         Err(error) if error.kind() == ErrorKind::NotFound => match fs::read_link(crl_path) {
             Ok(target) => anyhow::bail!(
                 "it links to {}, which does not exist: mount its disk",
@@ -96,7 +98,7 @@ fn read_crl_text(crl_path: &Path) -> anyhow::Result<String> {
         Ok(der) if matches!(der[..], [0x30, 0x80..=0xff, ..]) => Ok(encode_pem(CRL_LABEL, &der)),
         bytes => decode_pem_text(&bytes?),
     };
-    read().with_context(|| format!("cannot read {}", crl_path.display()))
+    read_file().with_context(|| format!("cannot read {}", crl_path.display()))
 }
 
 /// Decodes a PEM file. Comments between its blocks may be in any encoding.
@@ -110,13 +112,13 @@ fn decode_pem_text(bytes: &[u8]) -> anyhow::Result<String> {
         {
             Ok(String::from_utf8_lossy(bytes).into_owned())
         }
-        decoded => Ok(decoded?),
+        decode_result => Ok(decode_result?),
     }
 }
 
 /// Reads the certificates in a PEM file, or the single one in a DER file.
 pub(super) fn certificates_in(file: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
-    let read = || {
+    let read_file = || {
         let bytes = fs::read(file)?;
         if !matches!(Name::of(&bytes[..].into()), Err(NameError::Unparsable)) {
             return Ok(vec![bytes]);
@@ -125,12 +127,12 @@ pub(super) fn certificates_in(file: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
         let text = decode_pem_text(&bytes)?.replace(" X509 CERTIFICATE-----", " CERTIFICATE-----");
         let chain = decode_pem_blocks(&text, CERTIFICATE_LABEL)?;
         // A truncated block may still be valid base64.
-        let mut names = chain.iter().map(|der| Name::of(&der[..].into()));
-        let is_damaged = names.any(|name| matches!(name, Err(NameError::Unparsable)));
+        let mut name_results = chain.iter().map(|der| Name::of(&der[..].into()));
+        let is_damaged = name_results.any(|name| matches!(name, Err(NameError::Unparsable)));
         anyhow::ensure!(!is_damaged, "it contains a damaged certificate");
         Ok(chain)
     };
-    read().with_context(|| format!("cannot read {}", file.display()))
+    read_file().with_context(|| format!("cannot read {}", file.display()))
 }
 
 /// The new text of `revoked.pem`.
@@ -174,13 +176,13 @@ fn revoke(
 fn decode_pem_blocks(text: &str, label: &str) -> anyhow::Result<Vec<Vec<u8>>> {
     let marker = begin_marker(label);
     let blocks = text.split(&marker).skip(1);
-    let decoded = blocks.map(|block| {
+    let decoded_blocks = blocks.map(|block| {
         let body = block.split("-----").next().unwrap_or_default();
         let body: String = body.split_whitespace().collect();
         BASE64_STANDARD.decode(body)
     });
-    let decoded: Result<_, _> = decoded.collect();
-    decoded.with_context(|| format!("a `{label}` block is damaged"))
+    let decoded_blocks: Result<_, _> = decoded_blocks.collect();
+    decoded_blocks.with_context(|| format!("a `{label}` block is damaged"))
 }
 
 fn begin_marker(label: &str) -> String {
@@ -216,14 +218,15 @@ mod tests {
         let [node_1, node_2, node_3] =
             [1, 2, 3].map(|node| issue(node).expect("there is randomness"));
         let foreign_crl = authority.revoke(&[&node_3.chain()[0]]).expect("a list");
-        let ders = |identity: &Identity| vec![identity.chain()[0].to_vec()];
+        let leaf_der_of = |identity: &Identity| vec![identity.chain()[0].to_vec()];
         let first_crl_text = revoke(
             &authority,
             &encode_pem(CRL_LABEL, &foreign_crl),
-            &ders(&node_1),
+            &leaf_der_of(&node_1),
         )
         .expect("a text");
-        let second_crl_text = revoke(&authority, &first_crl_text, &ders(&node_2)).expect("a text");
+        let second_crl_text =
+            revoke(&authority, &first_crl_text, &leaf_der_of(&node_2)).expect("a text");
         let dir = tempfile::tempdir().expect("a temporary directory");
         let crl_path = dir.path().join("revoked.pem");
         fs::write(&crl_path, &second_crl_text).expect("a temporary file");
@@ -239,16 +242,16 @@ mod tests {
         );
 
         let wrong_block = encode_pem(CERTIFICATE_LABEL, authority.certificate());
-        let text = revoke(&authority, &wrong_block, &ders(&node_1)).expect("a text");
+        let text = revoke(&authority, &wrong_block, &leaf_der_of(&node_1)).expect("a text");
         assert_eq!(
             decode_pem_blocks(&text, CERTIFICATE_LABEL).expect("they are whole"),
-            ders(&node_1)
+            leaf_der_of(&node_1)
         );
 
         // Simulate `cat elsewhere.pem revoked.pem`.
         let text = encode_pem(CRL_LABEL, &foreign_crl)
-            + &revoke(&authority, "", &ders(&node_1)).expect("a text");
-        let text = revoke(&authority, &text, &ders(&node_2)).expect("a text");
+            + &revoke(&authority, "", &leaf_der_of(&node_1)).expect("a text");
+        let text = revoke(&authority, &text, &leaf_der_of(&node_2)).expect("a text");
         let crl = &decode_pem_blocks(&text, CRL_LABEL).expect("they are whole")[0];
         for revoked_identity in [&node_1, &node_2, &node_3] {
             let serial = serial_number(&revoked_identity.chain()[0]);
@@ -258,8 +261,10 @@ mod tests {
 
     /// A certificate's serial number, which follows its version field (v3).
     fn serial_number(certificate: &[u8]) -> &[u8] {
-        let version = [0xa0, 3, 2, 1, 2, 2];
-        let offset = certificate.windows(6).position(|bytes| bytes == version);
+        let version_field = [0xa0, 3, 2, 1, 2, 2];
+        let offset = certificate
+            .windows(6)
+            .position(|bytes| bytes == version_field);
         let serial = &certificate[offset.expect("it has a version") + 6..];
         &serial[1..][..usize::from(serial[0])]
     }
@@ -270,18 +275,24 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let directory = dir.path().to_owned();
         crate::certs::write(&directory, ClusterId(7), 1, Duration::from_secs(3600)).expect("files");
-        let read = |name: &str| certificates_in(&directory.join(name)).expect("it is good");
-        let (leaf, authority) = (read("node-1.pem").remove(0), read("ca.pem").remove(0));
+        let read_certificates =
+            |name: &str| certificates_in(&directory.join(name)).expect("it is good");
+        let (leaf, ca_certificate) = (
+            read_certificates("node-1.pem").remove(0),
+            read_certificates("ca.pem").remove(0),
+        );
         let chain =
-            encode_pem(CERTIFICATE_LABEL, &leaf) + &encode_pem(CERTIFICATE_LABEL, &authority);
+            encode_pem(CERTIFICATE_LABEL, &leaf) + &encode_pem(CERTIFICATE_LABEL, &ca_certificate);
         // Some tools write this label, and comments in a legacy encoding.
         let chain = chain.replace("CERTIFICATE", "X509 CERTIFICATE");
         let chain = [b"Schl\xfcssel\n", chain.as_bytes()].concat();
         fs::write(directory.join("node-1.pem"), chain).expect("it is ours");
         // DER, as `ClusterCa::revoke` returns it.
         let ca = ClusterCa::load(&directory).expect("it is good");
-        let client = read("client.pem").remove(0);
-        let crl = ca.revoke(&[&client[..].into()]).expect("a list");
+        let client_certificate = read_certificates("client.pem").remove(0);
+        let crl = ca
+            .revoke(&[&client_certificate[..].into()])
+            .expect("a list");
         fs::write(directory.join("revoked.pem"), &crl).expect("it is ours");
 
         run(&directory, "node-1", Duration::from_secs(3600)).expect("it is revoked");
@@ -295,7 +306,9 @@ mod tests {
             let serial = serial_number(certificate);
             crl.windows(serial.len()).any(|bytes| bytes == serial)
         };
-        assert!(is_revoked(&leaf) && is_revoked(&client) && !is_revoked(&authority));
+        assert!(
+            is_revoked(&leaf) && is_revoked(&client_certificate) && !is_revoked(&ca_certificate)
+        );
     }
 
     #[test]
@@ -326,9 +339,9 @@ mod tests {
             let identity = authority.issue(role).expect("there is randomness");
             vec![identity.chain()[0].to_vec()]
         };
-        let node = |id| Role::Node(NodeId(id));
+        let node_role = |id| Role::Node(NodeId(id));
         let (leaked_chain, client_chain) = (
-            issue_chain(&old_ca, node(2)),
+            issue_chain(&old_ca, node_role(2)),
             issue_chain(&old_ca, Role::Client),
         );
         let old_crl_text = revoke(&old_ca, "", &leaked_chain).expect("a text");
@@ -336,7 +349,7 @@ mod tests {
             .expect("it is whole")
             .remove(0);
         let mut text = old_crl_text;
-        for revoked_chain in [&client_chain, &issue_chain(&new_ca, node(1))] {
+        for revoked_chain in [&client_chain, &issue_chain(&new_ca, node_role(1))] {
             text = revoke(&new_ca, &text, revoked_chain).expect("a text");
             let crls = decode_pem_blocks(&text, CRL_LABEL).expect("they are whole");
             assert_eq!(crls.len(), 2, "one of each authority");

@@ -11,6 +11,7 @@ use std::{path::PathBuf, str::FromStr};
 
 /// The addresses of a new cluster's nodes.
 #[derive(Args, Clone, Debug)]
+#[doc(alias = "NodeAddresses")]
 pub struct At {
     /// Node addresses, separated by commas, starting with node 1: IP addresses or host names, with
     /// ports
@@ -20,6 +21,7 @@ pub struct At {
 
 /// How an operator reaches a cluster of `consensus-node node`.
 #[derive(Args, Clone, Debug)]
+#[doc(alias = "ClusterAccessFlags")]
 pub struct Reach {
     /// The configuration file of any node
     #[arg(long, value_name = "FILE")]
@@ -78,6 +80,7 @@ pub struct ServiceNodes {
 
 /// The address of one of a service's nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[doc(alias = "NodeAddress")]
 pub struct NodeAt {
     /// `None` for an initial member, whose ID follows from its position in the list.
     pub node: Option<NodeId>,
@@ -113,6 +116,7 @@ impl FromStr for NodeAt {
 ///
 /// Exit status: 0 on success; 2 if the cluster cannot be created.
 #[derive(Args, Clone, Debug)]
+#[doc(alias = "InitFlags")]
 pub struct FoundFlags {
     /// The directory to create; must not exist yet
     #[arg(value_name = "DIR")]
@@ -196,16 +200,16 @@ impl FromStr for MovedNode {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (node, to) = text
+        let (node_text, address_text) = text
             .split_once('=')
             .ok_or("write the node ID before the address: 4=10.0.0.4:4700")?;
-        let node_id = node
+        let node_id = node_text
             .trim()
             .parse()
-            .map_err(|_| format!("`{node}` is not a node ID"))?;
+            .map_err(|_| format!("`{node_text}` is not a node ID"))?;
         Ok(Self {
             node: NodeId(node_id),
-            to: to
+            to: address_text
                 .parse()
                 .map_err(|error: AddressError| error.to_string())?,
         })

@@ -53,11 +53,13 @@ pub fn fractions(
         let is_integer = |word: &str| !word.is_empty() && word.bytes().all(|b| b.is_ascii_digit());
         match text.split_once(',') {
             // `0,1` is a list: both ends of the usual range.
-            Some((a, b))
-                if is_integer(a) && is_integer(b.trim_end_matches('%')) && text != "0,1" =>
+            Some((before_comma, after_comma))
+                if is_integer(before_comma)
+                    && is_integer(after_comma.trim_end_matches('%'))
+                    && text != "0,1" =>
             {
                 Err(format!(
-                    "the comma is ambiguous; write {a}.{b} for one number, or {a}.0,{b} for two"
+                    "the comma is ambiguous; write {before_comma}.{after_comma} for one number, or {before_comma}.0,{after_comma} for two"
                 ))
             }
             _ => list(parse_item)(text),
@@ -86,8 +88,8 @@ fn check_range<T: TryFrom<u64>>(
     range: &RangeInclusive<u64>,
     unit: &str,
 ) -> Result<T, String> {
-    let converted = range.contains(&value).then(|| T::try_from(value).ok());
-    converted.flatten().ok_or_else(|| {
+    let converted_value = range.contains(&value).then(|| T::try_from(value).ok());
+    converted_value.flatten().ok_or_else(|| {
         format!(
             "{value}{unit} is not between {} and {}",
             range.start(),
@@ -111,11 +113,13 @@ fn parse_seconds(text: &str) -> Result<f64, String> {
 }
 
 /// Seconds, zero included.
+#[doc(alias = "non_negative_seconds")]
 pub fn seconds_or_none(text: &str) -> Result<f64, String> {
     parse_seconds(text)
 }
 
 /// Seconds, more than zero.
+#[doc(alias = "positive_seconds")]
 pub fn some_seconds(text: &str) -> Result<f64, String> {
     match parse_seconds(text)? {
         0.0 => Err("must be more than 0 seconds".to_owned()),
@@ -128,9 +132,9 @@ pub fn milliseconds(text: &str) -> Result<u64, String> {
     let ms = match u64::from_str(text) {
         Ok(ms) => ms,
         Err(_) => {
-            let time = quantity::duration(text).map_err(error_message)?;
-            match time.subsec_nanos() % 1_000_000 {
-                0 => u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
+            let duration = quantity::duration(text).map_err(error_message)?;
+            match duration.subsec_nanos() % 1_000_000 {
+                0 => u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
                 _ => return Err("must be a whole number of milliseconds".to_owned()),
             }
         }
@@ -140,15 +144,16 @@ pub fn milliseconds(text: &str) -> Result<u64, String> {
 
 /// A number of days, such as `90` or `90d`; from one day to ten years.
 pub fn days(text: &str) -> Result<u32, String> {
-    let number = text.trim().trim_end_matches("days").trim_end_matches('d');
+    let number_text = text.trim().trim_end_matches("days").trim_end_matches('d');
     check_range(
-        quantity::count(number).map_err(error_message)?,
+        quantity::count(number_text).map_err(error_message)?,
         &(1..=3650),
         " days",
     )
 }
 
 /// A positive duration with its unit.
+#[doc(alias = "positive_duration")]
 pub fn span(text: &str) -> Result<Duration, String> {
     match quantity::duration(text).map_err(error_message)? {
         Duration::ZERO => {
@@ -188,6 +193,7 @@ fn parse_number_or_percent(text: &str, full_scale: f64) -> Result<f64, String> {
 }
 
 /// A fraction, such as `0.95` or `95%`.
+#[doc(alias = "fraction")]
 pub fn share(text: &str) -> Result<f64, String> {
     match parse_number_or_percent(text, 1.0)? {
         share if (0.0..=1.0).contains(&share) => Ok(share),

@@ -20,13 +20,13 @@ use std::time::Duration;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Removes a member, although a busy machine may elect another leader meanwhile.
-async fn remove(operator: &Client, node: NodeId) {
-    let mut may_be_done = false;
+async fn remove_member(operator: &Client, node: NodeId) {
+    let mut may_be_removed = false;
     let removal = async {
         loop {
             match operator.remove(node, TIMEOUT).await {
-                Err(ManageError::Unknown) => may_be_done = true,
-                Err(ManageError::Impossible) if may_be_done => return,
+                Err(ManageError::Unknown) => may_be_removed = true,
+                Err(ManageError::Impossible) if may_be_removed => return,
                 Err(error) if error.is_transient() => tokio::time::sleep(RETRY_DELAY).await,
                 Err(error) => panic!("node {node} is not removed: {error}"),
                 Ok(_) => return,
@@ -72,7 +72,7 @@ async fn clients_that_know_the_initial_members_follow_the_group<A: LogProtocol>(
     })
     .await;
     for id in 1..=3 {
-        remove(&operator, NodeId(id)).await;
+        remove_member(&operator, NodeId(id)).await;
     }
     for id in 1..=3 {
         group.stop(id).await;
@@ -100,7 +100,7 @@ async fn all_members_move_concurrently<A: LogProtocol>(options: A::Options) {
     let operator = group.operator.clone();
     group.add_voters(4..=6).await;
     for id in 1..=3 {
-        remove(&operator, NodeId(id)).await;
+        remove_member(&operator, NodeId(id)).await;
     }
     until("one of the new ones leads", || {
         group.leader().is_some_and(|leader| leader.0 > 3)

@@ -38,7 +38,7 @@ impl StateMachine for Sum {
 async fn an_application_panics_and_is_fixed(placement: Placement) {
     let cluster_dir = TestDir::new(1);
 
-    let start = async |is_fixed| {
+    let start_node = async |is_fixed| {
         let mut settings = cluster_dir.settings::<Raft>(NodeId(1)).unwrap();
         settings.runtime.placement = placement;
         let machine = Sum { is_fixed, sum: 0 };
@@ -46,7 +46,7 @@ async fn an_application_panics_and_is_fixed(placement: Placement) {
             .await
             .unwrap()
     };
-    let mut node = start(false).await;
+    let mut node = start_node(false).await;
     let mut session = cluster_dir
         .client()
         .unwrap()
@@ -54,7 +54,7 @@ async fn an_application_panics_and_is_fixed(placement: Placement) {
         .await
         .unwrap();
     assert_eq!(session.call("5").await.unwrap(), "5");
-    let call = tokio::spawn(async move { session.call("0").await });
+    let panicking_call = tokio::spawn(async move { session.call("0").await });
     let mut failed_index = None;
     for attempt in 1..=2 {
         let error = tokio::time::timeout(TIMEOUT, node.wait())
@@ -76,7 +76,7 @@ async fn an_application_panics_and_is_fixed(placement: Placement) {
         // The node's address is free, although connections were open.
         drop(node);
         // The command is committed, so a program without the correction fails at it again.
-        node = start(attempt == 2).await;
+        node = start_node(attempt == 2).await;
     }
     node.wait_until_ready().await.unwrap();
     let mut session = cluster_dir
@@ -87,7 +87,7 @@ async fn an_application_panics_and_is_fixed(placement: Placement) {
         .unwrap();
     assert_eq!(session.call("7").await.unwrap(), "12");
     node.shutdown().await.unwrap();
-    call.abort();
+    panicking_call.abort();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -50,9 +50,9 @@ async fn a_caller_waits_little_longer_than_the_election<A: LogProtocol>(options:
         link.command("isolate").unwrap();
         link.command("loss clients 100%").unwrap();
         let election_time = async {
-            let others = || group.nodes.iter().filter(|(id, _)| **id != leader.0);
+            let other_nodes = || group.nodes.iter().filter(|(id, _)| **id != leader.0);
             until("another leads", || {
-                others().any(|(_, node)| is_leader(node))
+                other_nodes().any(|(_, node)| is_leader(node))
             })
             .await;
             killed_at.elapsed()
@@ -99,17 +99,17 @@ async fn a_client_wakes_a_follower<A: LogProtocol>(options: A::Options) {
         until("the group rests", all_quiescent).await;
         let follower = group.nodes.values().find(|node| !is_leader(node)).unwrap();
         let messages_sent = || follower.counts().messages_sent;
-        let (node, sent_before) = (follower.id(), messages_sent());
+        let (node, sent_count_before) = (follower.id(), messages_sent());
         if sends_call {
             let call = group
-                .clients
+                .client
                 .call_at(node, ClientId(1), Sequence(0), Bytes::new(), TIMEOUT);
             call.await.unwrap();
         } else {
-            group.clients.inspect(node, TIMEOUT).await.unwrap();
+            group.client.inspect(node, TIMEOUT).await.unwrap();
         }
         // Without a client, the follower would stay quiescent for a minute.
-        until("it asks its leader", || messages_sent() > sent_before).await;
+        until("it asks its leader", || messages_sent() > sent_count_before).await;
     }
 }
 

@@ -66,7 +66,7 @@ impl FormattedCluster {
                 Founding::read(&RealFileSystem, &self.directory.data(NodeId(*id))).unwrap();
             let known_disks = bootstrap_record.unwrap().disks;
             ids.iter()
-                .all(|other| other == id || known_disks.contains_key(&NodeId(*other)))
+                .all(|peer| peer == id || known_disks.contains_key(&NodeId(*peer)))
         };
         until("followers have met too", || ids.iter().all(has_met_all)).await;
         for node in nodes {
@@ -137,19 +137,19 @@ async fn a_blank_disk_does_not_vote_in_place_of_a_recorded_disk() {
 /// together.
 #[tokio::test]
 async fn a_blank_disk_does_not_vote_with_a_node_that_has_never_run() {
-    let cluster = TestDir::new(3);
-    let start = async |id| {
-        let settings = cluster.settings::<Raft>(NodeId(id)).unwrap();
+    let cluster_dir = TestDir::new(3);
+    let start_node = async |id| {
+        let settings = cluster_dir.settings::<Raft>(NodeId(id)).unwrap();
         until_port_free(settings.members[&NodeId(id)]).await;
         node::start(settings).await.unwrap()
     };
-    let (node_1, node_3) = (start(1).await, start(3).await);
+    let (node_1, node_3) = (start_node(1).await, start_node(3).await);
     until("there is a leader", || node_1.status().leader.is_some()).await;
     node_1.shutdown().await.unwrap();
     node_3.shutdown().await.unwrap();
 
-    cluster.format(NodeId(3));
-    assert_disk_rejected(start(2).await, start(3).await).await;
+    cluster_dir.format(NodeId(3));
+    assert_disk_rejected(start_node(2).await, start_node(3).await).await;
 }
 
 /// Nodes that were formatted separately get the same protection once the operator has named their

@@ -18,7 +18,7 @@ use std::{fs, time::Duration};
 async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     let mut group = Group::<A>::of_three(options).await;
     let operator = group.operator.clone();
-    let load = Load::start(&group.clients);
+    let load = Load::start(&group.client);
     load.wait_for_operations(200).await;
 
     // Requests that are impossible or too early are rejected with their reason.
@@ -29,21 +29,21 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     let unreachable_member = net_quic::member(NodeId(4), disk, address);
     group.add_learner(unreachable_member).await;
     // An election may take the whole time of an attempt.
-    let (no_leader, mut attempts) = (Err(ManageError::NotLeader(None)), 0..100);
-    let early_promotion = loop {
-        let early_promotion = operator
+    let (no_leader_error, mut attempts) = (Err(ManageError::NotLeader(None)), 0..100);
+    let early_promotion_result = loop {
+        let early_promotion_result = operator
             .promote(NodeId(4), Duration::from_millis(100))
             .await;
-        if early_promotion != no_leader || attempts.next().is_none() {
-            break early_promotion;
+        if early_promotion_result != no_leader_error || attempts.next().is_none() {
+            break early_promotion_result;
         }
     };
     assert!(
         matches!(
-            early_promotion,
+            early_promotion_result,
             Err(ManageError::NotCaughtUp(NodeId(4)) | ManageError::Unknown)
         ),
-        "{early_promotion:?}"
+        "{early_promotion_result:?}"
     );
     group.make_leader(1).await;
     let follower_response = group.nodes[&2].handle().remove(NodeId(4), TIMEOUT).await;
@@ -167,10 +167,10 @@ async fn a_multipaxos_group_is_replaced_node_by_node_under_load() {
 
 /// A node that lost its disk returns under the same ID with a new disk. The group continues without
 /// it, adds it as a learner, and counts its vote only once it has caught up.
-async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options, names_disk: bool) {
+async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options, specifies_disk_id: bool) {
     let mut group = Group::<A>::of_three(options).await;
     let operator = group.operator.clone();
-    let load = Load::start(&group.clients);
+    let load = Load::start(&group.client);
     load.wait_for_operations(200).await;
     let address = group.initial_members[&NodeId(2)];
     group.stop(2).await;
@@ -178,13 +178,13 @@ async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options, names_disk
     load.wait_for_operations(50).await;
 
     let disk = Some(group.format(2))
-        .filter(|_| names_disk)
+        .filter(|_| specifies_disk_id)
         .unwrap_or_default();
     let member = net_quic::member(NodeId(2), disk, address);
     let admission_index = group.readmit(member.clone()).await;
     // Adding the node again fails, because it is now a member.
-    let duplicate_add = operator.add_learner(member, TIMEOUT).await;
-    assert_eq!(duplicate_add, Err(ManageError::Impossible));
+    let duplicate_add_result = operator.add_learner(member, TIMEOUT).await;
+    assert_eq!(duplicate_add_result, Err(ManageError::Impossible));
     group
         .join(2, Joins::Again(admission_index), Some(address))
         .await;
@@ -271,7 +271,7 @@ async fn a_follower_accepts_a_readmitted_disk_that_was_promoted_before_they_met(
     .await;
     link.command("heal").unwrap();
     group.stop(3).await;
-    let load = Load::start(&group.clients);
+    let load = Load::start(&group.client);
     load.wait_for_operations(50).await;
     load.stop_and_check().await;
 }

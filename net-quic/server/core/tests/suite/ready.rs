@@ -39,12 +39,15 @@ impl StateMachine for CommandCounter {
 }
 
 async fn start<A: LogProtocol>(
-    cluster: &TestDir,
+    cluster_dir: &TestDir,
     id: u16,
     counter: &CommandCounter,
 ) -> ReplicaNode<A> {
-    until_port_free(cluster.address(NodeId(id))).await;
-    cluster.start(NodeId(id), counter.clone()).await.unwrap()
+    until_port_free(cluster_dir.address(NodeId(id))).await;
+    cluster_dir
+        .start(NodeId(id), counter.clone())
+        .await
+        .unwrap()
 }
 
 async fn wait_until_ready<A: LogProtocol>(node: &ReplicaNode<A>) -> Progress {
@@ -55,11 +58,11 @@ async fn wait_until_ready<A: LogProtocol>(node: &ReplicaNode<A>) -> Progress {
 /// Readiness must need no command: a service may open its port only once it is ready.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_multi_paxos_are_ready_without_a_client() {
-    let cluster = TestDir::new(3);
+    let cluster_dir = TestDir::new(3);
     let counter = CommandCounter::default();
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        nodes.push(start::<MultiPaxos>(&cluster, id, &counter).await);
+        nodes.push(start::<MultiPaxos>(&cluster_dir, id, &counter).await);
     }
     for node in &nodes {
         let progress = wait_until_ready(node).await;
@@ -74,12 +77,12 @@ async fn nodes_of_multi_paxos_are_ready_without_a_client() {
 /// A rolling upgrade stops the next node as soon as this node is ready.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_node_is_ready_when_it_has_the_writes_that_it_missed() {
-    let cluster = TestDir::new(3);
+    let cluster_dir = TestDir::new(3);
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        nodes.push(start::<Raft>(&cluster, id, &CommandCounter::default()).await);
+        nodes.push(start::<Raft>(&cluster_dir, id, &CommandCounter::default()).await);
     }
-    let client = cluster.client().unwrap();
+    let client = cluster_dir.client().unwrap();
     let mut session = client.session(TIMEOUT).await.unwrap();
     let leader = wait_until_ready(&nodes[0]).await.leadership.leader.unwrap();
     session.call("before").await.unwrap();
@@ -93,7 +96,7 @@ async fn a_restarted_node_is_ready_when_it_has_the_writes_that_it_missed() {
         session.call(vec![b'w'; 10_000]).await.unwrap();
     }
     let counter = CommandCounter::default();
-    let restarted_node = start::<Raft>(&cluster, id, &counter).await;
+    let restarted_node = start::<Raft>(&cluster_dir, id, &counter).await;
     wait_until_ready(&restarted_node).await;
     assert_eq!(counter.0.load(SeqCst), 201);
 }

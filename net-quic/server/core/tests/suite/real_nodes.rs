@@ -193,14 +193,14 @@ async fn a_session_makes_no_transfer_twice() {
     // Long enough for several attempts, if the session were to retry.
     session.patience = Duration::from_secs(4);
     let second_transfer = kv::encode(&payment(2));
-    let arrival = async {
+    let transfer_arrival = async {
         while holdings(&client, CLIENT, 2).await[0].delta < 2 {
             sleep(Duration::from_millis(10)).await;
         }
     };
     let (result, arrival_result) = tokio::join!(
         session.call(second_transfer.clone()),
-        timeout(TIMEOUT, arrival)
+        timeout(TIMEOUT, transfer_arrival)
     );
     arrival_result.expect("it is committed");
     assert!(matches!(result, Err(SessionError::Unknown)), "{result:?}");

@@ -21,7 +21,7 @@ pub(crate) struct Group<A: LogProtocol> {
     pub(crate) options: A::Options,
     pub(crate) nodes: BTreeMap<u16, RunningNode<A>>,
     pub(crate) initial_members: BTreeMap<NodeId, SocketAddr>,
-    pub(crate) clients: Client,
+    pub(crate) client: Client,
     pub(crate) operator: Client,
     pub(crate) directory: TestDir,
 }
@@ -51,13 +51,13 @@ impl<A: LogProtocol> Group<A> {
             let identity = directory.authority().issue(role).unwrap();
             Client::connect(initial_members.clone(), &identity, Limits::default(), None).unwrap()
         };
-        let (clients, operator) = (connect(Role::Client), connect(Role::Operator));
+        let (client, operator) = (connect(Role::Client), connect(Role::Operator));
         Self {
             directory,
             options,
             nodes,
             initial_members,
-            clients,
+            client,
             operator,
         }
     }
@@ -66,10 +66,10 @@ impl<A: LogProtocol> Group<A> {
         self.directory.format(NodeId(id))
     }
 
-    /// Starts a node with an initial member's settings, modified by `change`.
-    pub(crate) async fn start(&mut self, id: u16, change: impl FnOnce(&mut Settings<A>)) {
+    /// Starts a node with an initial member's settings, modified by `configure`.
+    pub(crate) async fn start(&mut self, id: u16, configure: impl FnOnce(&mut Settings<A>)) {
         let mut settings = settings::<A>(&self.directory, id, &self.options, &self.initial_members);
-        change(&mut settings);
+        configure(&mut settings);
         self.nodes.insert(id, node::start(settings).await.unwrap());
     }
 
@@ -89,7 +89,7 @@ impl<A: LogProtocol> Group<A> {
         };
         self.start(id, configure_join).await;
         let address = self.nodes[&id].address();
-        for client in [&self.clients, &self.operator] {
+        for client in [&self.client, &self.operator] {
             client.set_address(NodeId(id), address);
         }
         address
@@ -108,21 +108,22 @@ impl<A: LogProtocol> Group<A> {
 
     /// Adds a learner.
     pub(crate) async fn add_learner(&self, member: Member) {
-        retry_change(|remaining| self.operator.add_learner(member.clone(), remaining)).await;
+        retry_change(|remaining_time| self.operator.add_learner(member.clone(), remaining_time))
+            .await;
     }
 
     pub(crate) async fn promote(&self, id: u16) {
-        retry_change(|remaining| self.operator.promote(NodeId(id), remaining)).await;
+        retry_change(|remaining_time| self.operator.promote(NodeId(id), remaining_time)).await;
     }
 
     pub(crate) async fn remove(&self, id: u16) {
-        retry_change(|remaining| self.operator.remove(NodeId(id), remaining)).await;
+        retry_change(|remaining_time| self.operator.remove(NodeId(id), remaining_time)).await;
     }
 
     /// Readmits `member`, and returns the index of the entry that added it.
     pub(crate) async fn readmit(&self, member: Member) -> Index {
         let readmission =
-            retry_change(|remaining| self.operator.readmit(member.clone(), remaining));
+            retry_change(|remaining_time| self.operator.readmit(member.clone(), remaining_time));
         readmission.await.unwrap()
     }
 

@@ -22,7 +22,7 @@ pub(crate) struct Load {
     should_stop: Arc<AtomicBool>,
     history: Arc<Mutex<History>>,
     completed_ops: watch::Sender<u64>,
-    clients: JoinSet<()>,
+    client_tasks: JoinSet<()>,
 }
 
 impl Load {
@@ -31,13 +31,13 @@ impl Load {
             should_stop: Arc::default(),
             history: Arc::default(),
             completed_ops: watch::Sender::default(),
-            clients: JoinSet::new(),
+            client_tasks: JoinSet::new(),
         };
         let started_at = Instant::now();
         for client_index in 0..4 {
             let (should_stop, history) = (Arc::clone(&load.should_stop), Arc::clone(&load.history));
             let (completed_ops, client) = (load.completed_ops.clone(), shared_client.clone());
-            load.clients.spawn(async move {
+            load.client_tasks.spawn(async move {
                 let now = || Time::from_nanos(started_at.elapsed().as_nanos() as u64);
                 let mut session = client.session(TIMEOUT).await.unwrap();
                 for round in 0u64.. {
@@ -69,10 +69,10 @@ impl Load {
         load
     }
 
-    /// Waits until `count` more operations are done.
-    pub(crate) async fn wait_for_operations(&self, count: u64) {
+    /// Waits until `operation_count` more operations are done.
+    pub(crate) async fn wait_for_operations(&self, operation_count: u64) {
         let mut completed_ops_rx = self.completed_ops.subscribe();
-        let target_ops = *completed_ops_rx.borrow() + count;
+        let target_ops = *completed_ops_rx.borrow() + operation_count;
         let wait = timeout(
             TIMEOUT,
             completed_ops_rx.wait_for(|completed_ops| *completed_ops >= target_ops),
@@ -83,7 +83,7 @@ impl Load {
     /// Ends the load, and checks that its history is linearizable.
     pub(crate) async fn stop_and_check(self) {
         self.should_stop.store(true, SeqCst);
-        for result in self.clients.join_all().await {
+        for result in self.client_tasks.join_all().await {
             let () = result;
         }
         let history = Arc::into_inner(self.history).unwrap().into_inner().unwrap();

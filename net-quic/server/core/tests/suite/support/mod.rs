@@ -90,24 +90,32 @@ async fn call_bank(
 
 /// Moves one unit from node 1 to each of nodes 2 and 3.
 pub(crate) fn payment(age: u64) -> Operation {
-    let update = |(node, delta)| Update {
+    let make_update = |(node, delta)| Update {
         node: NodeId(node),
         account: 7,
         delta,
     };
-    let (updates, note) = ([(1, -2), (2, 1), (3, 1)].map(update).into(), Bytes::new());
+    let (updates, note) = (
+        [(1, -2), (2, 1), (3, 1)].map(make_update).into(),
+        Bytes::new(),
+    );
     Operation::Transfer { age, updates, note }
 }
 
-/// Transfers money from node 1 to nodes 2 and 3 until `count` transfers are committed. `sequence` is the last
+/// Transfers money from node 1 to nodes 2 and 3 until `transfer_count` transfers are committed. `last_sequence` is the last
 /// that the client has used.
-pub(crate) async fn transfer(client: &Client, client_id: ClientId, sequence: &mut u64, count: u64) {
+pub(crate) async fn transfer(
+    client: &Client,
+    client_id: ClientId,
+    last_sequence: &mut u64,
+    transfer_count: u64,
+) {
     let mut committed_count = 0;
     let transfers = timeout(TIMEOUT, async {
-        while committed_count < count {
-            *sequence += 1;
-            let transfer = payment(*sequence);
-            match call_bank(client, client_id, 1, *sequence, &transfer).await {
+        while committed_count < transfer_count {
+            *last_sequence += 1;
+            let transfer = payment(*last_sequence);
+            match call_bank(client, client_id, 1, *last_sequence, &transfer).await {
                 Outcome::Committed { .. } => committed_count += 1,
                 // The coordinator does not know yet that a restarted node runs.
                 Outcome::Aborted { .. } => sleep(Duration::from_millis(10)).await,
@@ -117,7 +125,7 @@ pub(crate) async fn transfer(client: &Client, client_id: ClientId, sequence: &mu
     });
     assert!(
         transfers.await.is_ok(),
-        "{committed_count} of {count} are committed"
+        "{committed_count} of {transfer_count} are committed"
     );
 }
 
@@ -128,7 +136,7 @@ pub(crate) async fn holdings(client: &Client, client_id: ClientId, node: u16) ->
         Outcome::Holdings {
             changed, prepared, ..
         } if prepared.is_empty() => Ok(changed),
-        unsettled => Err(unsettled),
+        unsettled_outcome => Err(unsettled_outcome),
     };
     retry(TIMEOUT, audit).await
 }
