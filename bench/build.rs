@@ -11,9 +11,9 @@ fn main() {
     }
     // Cargo has no variable for it, but the profile names the directory: `…/PROFILE/build/…`.
     let out_dir = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it"));
-    let names: Vec<_> = out_dir.iter().map(|name| name.to_string_lossy()).collect();
-    let build_index = names.iter().rposition(|name| name == "build");
-    let profile = build_index.and_then(|index| names.get(index.checked_sub(1)?));
+    let path_components: Vec<_> = out_dir.iter().map(|name| name.to_string_lossy()).collect();
+    let build_index = path_components.iter().rposition(|name| name == "build");
+    let profile = build_index.and_then(|index| path_components.get(index.checked_sub(1)?));
     let profile = profile.map_or("unknown", |name| name);
     println!("cargo::rustc-env=BUILD_PROFILE={profile}");
     let rustc = env::var_os("RUSTC").expect("cargo sets it");

@@ -18,7 +18,7 @@ use std::{
 };
 
 const MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
-const COMMANDS: u64 = 256;
+const COMMAND_COUNT: u64 = 256;
 const PAYLOAD: &[u8] = &[7; 64];
 
 type Network = Vec<(NodeId, NodeId, Bytes)>;
@@ -46,8 +46,8 @@ where
     }
     fn on_event(event: P::Event, _: impl FnMut(P::Request)) -> u64 {
         match event {
-            replicated_log::Event::Committed(run) if run.kind() == EntryKind::Command => {
-                run.iter().map(apply).sum()
+            replicated_log::Event::Committed(entries) if entries.kind() == EntryKind::Command => {
+                entries.iter().map(apply).sum()
             }
             _ => 0,
         }
@@ -158,13 +158,13 @@ impl<P: NodeProtocol> Driver<P> for Node<P, MemoryStore> {
     }
     fn poll<W: Workload<P>>(&mut self, now: Duration, network: &mut Network) -> Option<u64> {
         self.deadline().filter(|deadline| *deadline <= now)?;
-        let (id, mut completed) = (self.id(), 0);
+        let (id, mut completed_count) = (self.id(), 0);
         let send = |to, bytes: &[u8]| network.push((id, to, Bytes::copy_from_slice(bytes)));
         self.step(now, send).expect("memory does not fail");
         while let Some(event) = self.next_event() {
-            completed += W::on_node_event(event, self);
+            completed_count += W::on_node_event(event, self);
         }
-        Some(completed)
+        Some(completed_count)
     }
 }
 
@@ -265,25 +265,26 @@ impl<P: NodeProtocol> Driver<P> for BareDriver<P> {
                 None => self.timers.cancel(timer),
             }
         }
-        let mut completed = 0;
+        let mut completed_count = 0;
         while let Some(event) = self.events.pop_front() {
-            completed += W::on_event(event, |request| self.inputs.push(Input::Request(request)));
+            completed_count +=
+                W::on_event(event, |request| self.inputs.push(Input::Request(request)));
         }
-        Some(completed)
+        Some(completed_count)
     }
 }
 
 /// Nanoseconds per command, summed over the three nodes.
 fn measure<P: NodeProtocol, W: Workload<P>, D: Driver<P>>(batch_size: u64) -> f64 {
     let (mut nodes, mut network) = (MEMBERS.map(D::start), Network::new());
-    let (mut now, mut completed) = (Duration::ZERO, [0; 3]);
+    let (mut now, mut completed_counts) = (Duration::ZERO, [0; 3]);
     let mut settle = |nodes: &mut [D; 3], elapsed| {
         now += elapsed;
         let mut is_busy = true;
         while std::mem::take(&mut is_busy) {
-            for (node, completed) in nodes.iter_mut().zip(&mut completed) {
+            for (node, completed_count) in nodes.iter_mut().zip(&mut completed_counts) {
                 if let Some(count) = node.poll::<W>(now, &mut network) {
-                    (*completed, is_busy) = (*completed + count, true);
+                    (*completed_count, is_busy) = (*completed_count + count, true);
                 }
             }
             for (from, to, message) in network.drain(..) {
@@ -295,9 +296,9 @@ fn measure<P: NodeProtocol, W: Workload<P>, D: Driver<P>>(batch_size: u64) -> f6
     let leader_index = nodes[0]
         .known_leader()
         .map_or(0, |id| usize::from(id.0) - 1);
-    let time_commands = |first: u64| {
+    let time_commands = |first_command_number: u64| {
         let start = Instant::now();
-        for command_number in first..first + COMMANDS {
+        for command_number in first_command_number..first_command_number + COMMAND_COUNT {
             nodes[leader_index].submit::<W>(command_number);
             if (command_number + 1).is_multiple_of(batch_size) {
                 settle(&mut nodes, Duration::from_micros(10));
@@ -306,12 +307,12 @@ fn measure<P: NodeProtocol, W: Workload<P>, D: Driver<P>>(batch_size: u64) -> f6
         start.elapsed()
     };
     // The first run grows the buffers.
-    let [_, elapsed] = [0, COMMANDS].map(time_commands);
-    assert_eq!(completed[leader_index], 2 * COMMANDS);
-    elapsed.as_nanos() as f64 / COMMANDS as f64
+    let [_, elapsed] = [0, COMMAND_COUNT].map(time_commands);
+    assert_eq!(completed_counts[leader_index], 2 * COMMAND_COUNT);
+    elapsed.as_nanos() as f64 / COMMAND_COUNT as f64
 }
 
-fn compare<P: NodeProtocol, W: Workload<P>>(method_name: &str, pairs: usize) {
+fn compare<P: NodeProtocol, W: Workload<P>>(method_name: &str, pair_count: usize) {
     for batch_size in [1, 64] {
         let measure_pair = |_| {
             (
@@ -319,9 +320,9 @@ fn compare<P: NodeProtocol, W: Workload<P>>(method_name: &str, pairs: usize) {
                 measure::<P, W, Node<P, MemoryStore>>(batch_size),
             )
         };
-        let mut runs: Vec<_> = (0..pairs).map(measure_pair).collect();
-        runs.sort_by(|a, b| (a.1 / a.0).total_cmp(&(b.1 / b.0)));
-        let (bare_ns, node_ns) = runs[pairs / 2];
+        let mut timing_pairs: Vec<_> = (0..pair_count).map(measure_pair).collect();
+        timing_pairs.sort_by(|a, b| (a.1 / a.0).total_cmp(&(b.1 / b.0)));
+        let (bare_ns, node_ns) = timing_pairs[pair_count / 2];
         println!(
             "{:<11}{method_name:<14}{batch_size:>8}{bare_ns:>12.0}{node_ns:>9.0}{:>7.2}",
             P::NAME,
@@ -331,19 +332,19 @@ fn compare<P: NodeProtocol, W: Workload<P>>(method_name: &str, pairs: usize) {
 }
 
 fn main() {
-    let Ok(pairs @ 1..) = std::env::args()
+    let Ok(pair_count @ 1..) = std::env::args()
         .nth(1)
-        .map_or(Ok(201), |pairs| pairs.parse::<usize>())
+        .map_or(Ok(201), |pair_count| pair_count.parse::<usize>())
     else {
         eprintln!("error: the argument must be a positive number of pairs of runs");
         std::process::exit(2);
     };
     println!("protocol   call          per step  Stepper ns  Node ns  ratio");
-    compare::<raft::Raft, Appends<true>>("propose", pairs);
-    compare::<raft::Raft, Appends<false>>("propose_batch", pairs);
-    compare::<multipaxos::MultiPaxos, Appends<true>>("propose", pairs);
-    compare::<multipaxos::MultiPaxos, Appends<false>>("propose_batch", pairs);
-    compare::<paxos::Paxos, Writes>("request", pairs);
-    compare::<twophase::TwoPhase, Transactions>("request", pairs);
-    compare::<threephase::ThreePhase, Transactions>("request", pairs);
+    compare::<raft::Raft, Appends<true>>("propose", pair_count);
+    compare::<raft::Raft, Appends<false>>("propose_batch", pair_count);
+    compare::<multipaxos::MultiPaxos, Appends<true>>("propose", pair_count);
+    compare::<multipaxos::MultiPaxos, Appends<false>>("propose_batch", pair_count);
+    compare::<paxos::Paxos, Writes>("request", pair_count);
+    compare::<twophase::TwoPhase, Transactions>("request", pair_count);
+    compare::<threephase::ThreePhase, Transactions>("request", pair_count);
 }

@@ -45,9 +45,9 @@ pub trait Registry: 'static {
 
     /// Visits the first algorithm called `name`. Returns false if there is none.
     fn named(name: &str, visitor: &mut impl Visitor) -> bool {
-        let mut first = FirstNamed::new(name, visitor);
-        Self::each(&mut first);
-        first.is_found()
+        let mut name_filter = FirstNamed::new(name, visitor);
+        Self::each(&mut name_filter);
+        name_filter.is_found()
     }
 }
 
@@ -87,26 +87,26 @@ consensus_node_core::shipped_algorithms!(algorithms);
 pub fn placed<R: Registry>(
     name: &str,
     coordinator: Coordinator,
-    participants: u16,
+    participant_count: u16,
     snapshot_bytes: usize,
     visitor: &mut impl PlacedVisitor,
 ) -> bool {
     let mut choices = LogChoices::default();
     choices.snapshot_bytes = snapshot_bytes;
-    placed_with::<R>(name, coordinator, participants, choices, visitor)
+    placed_with::<R>(name, coordinator, participant_count, choices, visitor)
 }
 
-/// Visits the algorithm that `R` calls `name`, with `participants` nodes numbered from 1 and the
+/// Visits the algorithm that `R` calls `name`, with `participant_count` nodes numbered from 1 and the
 /// coordinator placed as given. Returns false if there is no such algorithm, or it does not support
 /// that placement.
 pub fn placed_with<R: Registry>(
     name: &str,
     coordinator: Coordinator,
-    participants: u16,
+    participant_count: u16,
     choices: LogChoices,
     visitor: &mut impl PlacedVisitor,
 ) -> bool {
-    placement::placed_with::<Served<R>>(name, coordinator, participants, choices, visitor)
+    placement::placed_with::<Served<R>>(name, coordinator, participant_count, choices, visitor)
 }
 
 /// The algorithms of `R` without their loads, as the commands of `consensus-node` take them.

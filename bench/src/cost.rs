@@ -13,6 +13,7 @@ use std::{fmt::Write as _, time::Duration};
 use twophase::TwoPhase;
 
 /// The cluster sizes in the cost sheet.
+#[doc(alias = "NODE_COUNTS")]
 pub const NODES: [u16; 3] = [3, 5, 7];
 /// A sync time too short to reorder any events. Its contribution to the latency reveals the number
 /// of sequential writes.
@@ -39,10 +40,10 @@ pub struct Cost {
 impl Cost {
     /// The cost of a commit that completed after `latency`, with disks that take [`SYNC_TIME`].
     pub(crate) fn of(latency: Duration, counts: Counts) -> Self {
-        let latency = latency.as_nanos();
+        let latency_ns = latency.as_nanos();
         Self {
-            delays: (latency / DELAY.as_nanos()) as u64,
-            sequential_writes: (latency % DELAY.as_nanos() / SYNC_TIME.as_nanos()) as u64,
+            delays: (latency_ns / DELAY.as_nanos()) as u64,
+            sequential_writes: (latency_ns % DELAY.as_nanos() / SYNC_TIME.as_nanos()) as u64,
             messages: counts.messages,
             bytes: counts.bytes,
             writes: counts.syncs,
@@ -50,12 +51,12 @@ impl Cost {
     }
 }
 
-/// The cost of one commit of `A` with `nodes` nodes.
+/// The cost of one commit of `A` with `node_count` nodes.
 ///
 /// # Errors
 /// If the options are invalid, or an invariant is violated.
-pub fn of<A: Algorithm, L: Load<A>>(nodes: u16, options: &A::Options) -> Result<Cost, String> {
-    let mut cluster = VirtualTime::<A, L>::with_disks(nodes, options, SYNC_TIME)?;
+pub fn of<A: Algorithm, L: Load<A>>(node_count: u16, options: &A::Options) -> Result<Cost, String> {
+    let mut cluster = VirtualTime::<A, L>::with_disks(node_count, options, SYNC_TIME)?;
     let costs = (0..MEASURED_COMMITS).map(|_| cluster.bill());
     let costs = costs.collect::<Result<Vec<(Duration, Counts)>, _>>()?;
     let min_count =
@@ -75,14 +76,14 @@ pub fn of<A: Algorithm, L: Load<A>>(nodes: u16, options: &A::Options) -> Result<
 ///
 /// # Errors
 /// As [`of`].
-pub fn named<R: Registry>(name: &str, nodes: u16) -> Result<Option<Cost>, String> {
+pub fn named<R: Registry>(name: &str, node_count: u16) -> Result<Option<Cost>, String> {
     struct CostVisitor(u16, Result<Option<Cost>, String>);
     impl Visitor for CostVisitor {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             self.1 = of::<A, L>(self.0, &A::Options::default()).map(Some);
         }
     }
-    let mut visitor = CostVisitor(nodes, Ok(None));
+    let mut visitor = CostVisitor(node_count, Ok(None));
     R::named(name, &mut visitor);
     visitor.1
 }
@@ -97,6 +98,7 @@ pub struct Row {
     /// The cost of one commit.
     pub cost: Cost,
     /// How many nodes may fail permanently while commits continue: [`crashes::survived`].
+    #[doc(alias = "tolerated_failures")]
     pub survived: u16,
 }
 
@@ -108,9 +110,9 @@ pub fn sheet<R: Registry>() -> Result<Vec<Row>, String> {
     struct SheetVisitor(Result<Vec<Row>, String>);
     impl Visitor for SheetVisitor {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
-            for nodes in NODES {
+            for node_count in NODES {
                 let Ok(rows) = &mut self.0 else { return };
-                match measure_row::<A, L>(A::NAME, nodes, &A::Options::default()) {
+                match measure_row::<A, L>(A::NAME, node_count, &A::Options::default()) {
                     Ok(row) => rows.push(row),
                     Err(error) => self.0 = Err(error),
                 }
@@ -124,14 +126,14 @@ pub fn sheet<R: Registry>() -> Result<Vec<Row>, String> {
 
 fn measure_row<A: Algorithm, L: Load<A>>(
     algorithm: &'static str,
-    nodes: u16,
+    node_count: u16,
     options: &A::Options,
 ) -> Result<Row, String> {
     Ok(Row {
         algorithm,
-        nodes,
-        cost: of::<A, L>(nodes, options)?,
-        survived: crashes::survived::<A>(nodes, options)?,
+        nodes: node_count,
+        cost: of::<A, L>(node_count, options)?,
+        survived: crashes::survived::<A>(node_count, options)?,
     })
 }
 
@@ -142,9 +144,10 @@ fn sticky_rows<R: Registry>() -> Result<Vec<Row>, String> {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             let mut options = A::Options::default();
             if consensus_core::options::apply::<A>(&mut options, [("sticky", "on")]).is_ok() {
-                let row =
-                    |nodes| measure_row::<A, L>("paxos:sticky=on, repeated write", nodes, &options);
-                self.0 = NODES.into_iter().map(row).collect();
+                let measure_sticky_row = |node_count| {
+                    measure_row::<A, L>("paxos:sticky=on, repeated write", node_count, &options)
+                };
+                self.0 = NODES.into_iter().map(measure_sticky_row).collect();
             }
         }
     }
@@ -167,8 +170,8 @@ pub fn markdown<R: Registry>() -> Result<String, String> {
         rows.splice(last_paxos_row + 1..last_paxos_row + 1, sticky_rows::<R>()?);
     }
     if R::names().contains(&TwoPhase::NAME) {
-        for nodes in NODES {
-            rows.push(shards::sheet_row(nodes)?);
+        for node_count in NODES {
+            rows.push(shards::sheet_row(node_count)?);
         }
     }
     let mut text = String::from(

@@ -19,35 +19,39 @@ pub fn simulate<A: Runnable>(seed: u64, settings: &sim::Settings) -> sim::Outcom
 pub fn simulate_groups<A: Runnable>(
     seed: u64,
     settings: &sim::Settings,
-    groups: u16,
+    group_count: u16,
 ) -> sim::Outcome {
-    sim::simulate::<A>(seed, sim::RunOptions::new(settings).with_groups(groups)).outcome
+    sim::simulate::<A>(
+        seed,
+        sim::RunOptions::new(settings).with_groups(group_count),
+    )
+    .outcome
 }
 
-/// As [`simulate`], or as [`simulate_groups`] if `groups` is given. `adjust` changes the options
+/// As [`simulate`], or as [`simulate_groups`] if `group_count` is given. `adjust_options` changes the options
 /// that the seed has drawn.
 #[inline(never)]
 pub fn simulate_adjusted<A: Runnable>(
     seed: u64,
     settings: &sim::Settings,
-    groups: Option<u16>,
-    adjust: &dyn Fn(&mut A::Options),
+    group_count: Option<u16>,
+    adjust_options: &dyn Fn(&mut A::Options),
 ) -> sim::Outcome {
     if const { is_hosted::<A>() }
-        && let Some(groups) = groups
+        && let Some(group_count) = group_count
     {
-        let options = sim::RunOptions::<A>::new(settings).with_adjustment(adjust);
-        return sim::simulate(seed, options.with_groups(groups)).outcome;
+        let options = sim::RunOptions::<A>::new(settings).with_adjustment(adjust_options);
+        return sim::simulate(seed, options.with_groups(group_count)).outcome;
     }
-    sim::run_with::<A>(seed, settings, adjust, None)
+    sim::run_with::<A>(seed, settings, adjust_options, None)
 }
 
-/// Simulates one seed of transactions over `shards` replicated shards.
+/// Simulates one seed of transactions over `shard_count` replicated shards.
 #[must_use]
-pub fn simulate_shards(seed: u64, settings: &sim::Settings, shards: u16) -> sim::Outcome {
+pub fn simulate_shards(seed: u64, settings: &sim::Settings, shard_count: u16) -> sim::Outcome {
     let workload = Box::new(sim::ListAppend::default());
-    let adjust = |options: &mut sharded::Options<_, _>| options.shards = shards;
-    sim::run_with::<OverShards>(seed, settings, &adjust, Some(workload))
+    let adjust_options = |options: &mut sharded::Options<_, _>| options.shards = shard_count;
+    sim::run_with::<OverShards>(seed, settings, &adjust_options, Some(workload))
 }
 
 /// As [`simulate_adjusted`], with an operator: see [`sim::OperatorTasks::All`]. `None` unless the
@@ -56,13 +60,13 @@ pub fn simulate_shards(seed: u64, settings: &sim::Settings, shards: u16) -> sim:
 pub fn simulate_operated<A: Runnable>(
     seed: u64,
     settings: &sim::Settings,
-    groups: Option<u16>,
-    adjust: &dyn Fn(&mut A::Options),
+    group_count: Option<u16>,
+    adjust_options: &dyn Fn(&mut A::Options),
 ) -> Option<(sim::Outcome, sim::Operated)> {
     if const { is_hosted::<A>() && A::HAS_ROSTERS } {
-        let mut options = sim::RunOptions::<A>::new(settings).with_adjustment(adjust);
-        if let Some(groups) = groups {
-            options = options.with_groups(groups);
+        let mut options = sim::RunOptions::<A>::new(settings).with_adjustment(adjust_options);
+        if let Some(group_count) = group_count {
+            options = options.with_groups(group_count);
         }
         let report = sim::simulate(seed, options.with_operator(sim::OperatorTasks::All));
         return Some((report.outcome, report.operated));
@@ -75,11 +79,11 @@ pub fn simulate_operated<A: Runnable>(
 pub fn simulate_operated_shards(
     seed: u64,
     settings: &sim::Settings,
-    shards: u16,
+    shard_count: u16,
 ) -> (sim::Outcome, sim::Operated) {
-    let adjust = |options: &mut sharded::Options<_, _>| options.shards = shards;
+    let adjust_options = |options: &mut sharded::Options<_, _>| options.shards = shard_count;
     let options = sim::RunOptions::<OverShards>::new(settings)
-        .with_adjustment(adjust)
+        .with_adjustment(adjust_options)
         .with_workload(Box::new(sim::ListAppend::default()))
         .with_operator(sim::OperatorTasks::All);
     let report = sim::simulate(seed, options);

@@ -88,11 +88,11 @@ pub struct Recorder {
     window: Window,
     response_times: LatencyHistogram,
     service_times: LatencyHistogram,
-    reads: LatencyHistogram,
-    writes: LatencyHistogram,
+    read_times: LatencyHistogram,
+    write_times: LatencyHistogram,
     /// In an open loop, the delay caused by the clients themselves.
     lateness: LatencyHistogram,
-    seconds: Vec<SecondBucket>,
+    second_buckets: Vec<SecondBucket>,
     counts: Counts,
     /// Operations that ended within the window, by outcome.
     ended_in_window: Counts,
@@ -116,6 +116,7 @@ pub struct Counts {
     /// Operations started in the whole run.
     pub issued: u64,
     /// Operations that ended with any outcome, in the whole run.
+    #[doc(alias = "ended")]
     pub answered: u64,
     /// Executed.
     pub done: u64,
@@ -153,6 +154,7 @@ impl Counts {
 
 /// The figures of a run.
 #[derive(Clone, PartialEq, Debug)]
+#[doc(alias = "Measurements")]
 pub struct Measured {
     /// Counts of the operations whose intended start is within the measurement window.
     pub counts: Counts,
@@ -176,6 +178,7 @@ pub struct Measured {
     pub histogram: String,
     /// The delay between the intended start and sending, while the client was idle. Only the
     /// clients cause this delay. `None` in a closed loop.
+    #[doc(alias = "lateness")]
     pub late: Option<Latency>,
     /// One point per measured second, by the second in which operations ended.
     pub timeline: Vec<TimelinePoint>,
@@ -191,16 +194,16 @@ impl Recorder {
     /// Creates an empty recorder.
     #[must_use]
     pub fn new(window: Window) -> Self {
-        let seconds = window.measured.as_nanos().div_ceil(1_000_000_000) as usize;
+        let second_count = window.measured.as_nanos().div_ceil(1_000_000_000) as usize;
         let new_histogram = || LatencyHistogram::up_to(window.timeout);
         Self {
             window,
             response_times: new_histogram(),
             service_times: new_histogram(),
-            reads: new_histogram(),
-            writes: new_histogram(),
+            read_times: new_histogram(),
+            write_times: new_histogram(),
             lateness: new_histogram(),
-            seconds: (0..seconds)
+            second_buckets: (0..second_count)
                 .map(|_| SecondBucket {
                     done: 0,
                     response_times: new_histogram(),
@@ -229,6 +232,7 @@ impl Recorder {
     }
 
     /// Records that a client was idle at `intended`, but sent its operation late by `lateness`.
+    #[doc(alias = "record_lateness")]
     pub fn late(&mut self, intended: Duration, lateness: Duration) {
         if self.window.contains(intended) {
             self.lateness.record(lateness);
@@ -249,7 +253,7 @@ impl Recorder {
         let (response_time, service_time) = self.response_and_service_time(sample, is_abandoned);
         if self.window.contains(sample.ended) {
             self.ended_in_window.add(sample.outcome);
-            let second = &mut self.seconds[end.as_secs() as usize];
+            let second = &mut self.second_buckets[end.as_secs() as usize];
             second.done += u64::from(sample.outcome == Outcome::Done);
             if counts_in_latency {
                 second.response_times.record(response_time);
@@ -261,8 +265,8 @@ impl Recorder {
                 self.response_times.record(response_time);
                 self.service_times.record(service_time);
                 match sample.kind {
-                    Kind::Read => self.reads.record(response_time),
-                    Kind::Write => self.writes.record(response_time),
+                    Kind::Read => self.read_times.record(response_time),
+                    Kind::Write => self.write_times.record(response_time),
                 }
             }
         }
@@ -309,10 +313,10 @@ impl Recorder {
         assert_eq!(self.window, other.window, "recorders of different runs");
         self.response_times.merge(&other.response_times);
         self.service_times.merge(&other.service_times);
-        self.reads.merge(&other.reads);
-        self.writes.merge(&other.writes);
+        self.read_times.merge(&other.read_times);
+        self.write_times.merge(&other.write_times);
         self.lateness.merge(&other.lateness);
-        for (ours, theirs) in self.seconds.iter_mut().zip(&other.seconds) {
+        for (ours, theirs) in self.second_buckets.iter_mut().zip(&other.second_buckets) {
             ours.done += theirs.done;
             ours.response_times.merge(&theirs.response_times);
         }
@@ -334,8 +338,8 @@ impl Recorder {
             completions_ops: self.ended_in_window.completed() as f64 / measured_secs,
             latency: self.response_times.latency().unwrap_or_default(),
             service: self.service_times.latency().unwrap_or_default(),
-            reads: self.reads.latency(),
-            writes: self.writes.latency(),
+            reads: self.read_times.latency(),
+            writes: self.write_times.latency(),
             late: self.lateness.latency(),
             histogram: self.response_times.encode(),
             timeline: self.timeline(),
@@ -345,7 +349,7 @@ impl Recorder {
     }
 
     fn timeline(&self) -> Vec<TimelinePoint> {
-        let point = |(second, bucket): (usize, &SecondBucket)| {
+        let timeline_point = |(second, bucket): (usize, &SecondBucket)| {
             let Latency { p50, p99, max, .. } = bucket.response_times.latency().unwrap_or_default();
             TimelinePoint {
                 second: second as u32,
@@ -355,7 +359,11 @@ impl Recorder {
                 max,
             }
         };
-        self.seconds.iter().enumerate().map(point).collect()
+        self.second_buckets
+            .iter()
+            .enumerate()
+            .map(timeline_point)
+            .collect()
     }
 }
 

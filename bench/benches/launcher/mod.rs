@@ -39,8 +39,8 @@ pub(crate) fn compare(groups: &[(&str, &str)]) {
 pub(crate) fn print_tables(since: SystemTime) {
     if session::is_measuring() {
         let since = since.duration_since(SystemTime::UNIX_EPOCH);
-        let nanos = since.unwrap_or_default().as_nanos();
-        run_or_exit(command(IN_MEMORY, "tables").env("BENCH_SINCE", nanos.to_string()));
+        let since_unix_nanos = since.unwrap_or_default().as_nanos();
+        run_or_exit(command(IN_MEMORY, "tables").env("BENCH_SINCE", since_unix_nanos.to_string()));
     }
 }
 

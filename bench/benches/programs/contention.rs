@@ -23,14 +23,14 @@ fn livelock(c: &mut Criterion<settings::VirtualTime>) {
     for policy in POLICIES {
         let mut group = c.benchmark_group(format!("livelock/{}", policy.name));
         group.sampling_mode(SamplingMode::Flat);
-        for proposers in [2, 3, 5, 7, 9] {
+        for proposer_count in [2, 3, 5, 7, 9] {
             let (mut total_duels, mut undecided_duels) = (0, 0);
-            group.bench_function(format!("p{proposers}"), |b| {
-                b.iter_custom(|duels| {
-                    let seeds = total_duels..total_duels + duels;
-                    total_duels += duels;
+            group.bench_function(format!("p{proposer_count}"), |b| {
+                b.iter_custom(|duel_count| {
+                    let seeds = total_duels..total_duels + duel_count;
+                    total_duels += duel_count;
                     let times = seeds.map(|seed| {
-                        let verdict = duel(policy, proposers, CUTOFF_DELAYS, seed)
+                        let verdict = duel(policy, proposer_count, CUTOFF_DELAYS, seed)
                             .expect("no invariant breaks");
                         undecided_duels += u64::from(verdict.decided.is_none());
                         verdict.decided.unwrap_or(DELAY * CUTOFF_DELAYS as u32)
@@ -41,7 +41,7 @@ fn livelock(c: &mut Criterion<settings::VirtualTime>) {
             if total_duels > 0 {
                 let undecided_percent = 100.0 * undecided_duels as f64 / total_duels as f64;
                 println!(
-                    "livelock/{}/p{proposers}: undecided {undecided_duels} of {total_duels} duels ({undecided_percent:.1} %)",
+                    "livelock/{}/p{proposer_count}: undecided {undecided_duels} of {total_duels} duels ({undecided_percent:.1} %)",
                     policy.name
                 );
             }
@@ -63,12 +63,12 @@ fn locks(c: &mut Criterion<settings::VirtualTime>) {
         locks::ACCOUNTS,
         locks::SYNC
     );
-    for (name, policy) in locks::POLICIES {
-        let mut group = c.benchmark_group(format!("locks/{name}"));
+    for (policy_name, policy) in locks::POLICIES {
+        let mut group = c.benchmark_group(format!("locks/{policy_name}"));
         group.sampling_mode(SamplingMode::Flat);
         for theta in THETAS {
-            bench_lock_policy::<twophase::TwoPhase>(&mut group, name, policy, theta);
-            bench_lock_policy::<threephase::ThreePhase>(&mut group, name, policy, theta);
+            bench_lock_policy::<twophase::TwoPhase>(&mut group, policy_name, policy, theta);
+            bench_lock_policy::<threephase::ThreePhase>(&mut group, policy_name, policy, theta);
         }
         group.finish();
     }
@@ -78,20 +78,20 @@ type Group<'a> = criterion::BenchmarkGroup<'a, settings::VirtualTime>;
 
 fn bench_lock_policy<A: Locking>(
     group: &mut Group<'_>,
-    name: &str,
+    policy_name: &str,
     policy: LockPolicy,
     theta: f64,
 ) {
-    let (mut total_goodput, mut samples) = (None::<Goodput>, 0);
+    let (mut total_goodput, mut sample_count) = (None::<Goodput>, 0);
     group.bench_function(BenchmarkId::new(format!("theta{theta}"), A::NAME), |b| {
         // This runs once per sample. With a fixed seed, all samples would be equal and the
         // confidence interval empty.
-        samples += 1;
-        let cluster = Contended::<A>::new(policy, theta, samples);
+        sample_count += 1;
+        let cluster = Contended::<A>::new(policy, theta, sample_count);
         let mut cluster = cluster.expect("the options fit");
         // Criterion uses the real time of this closure to choose the length of a sample.
-        b.iter_custom(|commits| {
-            let goodput = cluster.commit(commits).expect("nothing fails");
+        b.iter_custom(|commit_count| {
+            let goodput = cluster.commit(commit_count).expect("nothing fails");
             total_goodput =
                 Some(total_goodput.map_or(goodput, |total_goodput| total_goodput.and(goodput)));
             goodput.elapsed
@@ -99,7 +99,7 @@ fn bench_lock_policy<A: Locking>(
     });
     if let Some(total_goodput) = total_goodput {
         println!(
-            "locks/{name}/theta{theta}/{}: {:.0} commits per second, {:.1} % of attempts aborted",
+            "locks/{policy_name}/theta{theta}/{}: {:.0} commits per second, {:.1} % of attempts aborted",
             A::NAME,
             total_goodput.a_second(),
             100.0 * total_goodput.abort_share()
@@ -133,9 +133,9 @@ fn split_vote(c: &mut Criterion<settings::VirtualTime>) {
             Election::published(RangeInclusive::new(ms(min_timeout_ms), ms(max_timeout_ms)));
         let (mut total_elections, mut unfinished_elections) = (0, 0);
         group.bench_function(format!("{min_timeout_ms}-{max_timeout_ms}"), |b| {
-            b.iter_custom(|elections| {
-                let seeds = total_elections..total_elections + elections;
-                total_elections += elections;
+            b.iter_custom(|election_count| {
+                let seeds = total_elections..total_elections + election_count;
+                total_elections += election_count;
                 let times = seeds.map(|seed| {
                     let outage = election.outage(seed).expect("no invariant breaks");
                     unfinished_elections += u64::from(outage.is_none());

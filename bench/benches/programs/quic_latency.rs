@@ -18,10 +18,10 @@ fn loopback_latency(c: &mut Criterion) {
             let mut cluster = None;
             group.bench_function("n3", |b| {
                 let cluster = cluster.get_or_insert_with(|| {
-                    let parent = settings::temporary_directory().join("bench-quic");
-                    Quic::<A>::new(&parent).expect("three nodes start on loopback")
+                    let parent_directory = settings::temporary_directory().join("bench-quic");
+                    Quic::<A>::new(&parent_directory).expect("three nodes start on loopback")
                 });
-                b.iter_custom(|commits| cluster.run(commits));
+                b.iter_custom(|commit_count| cluster.run(commit_count));
             });
             group.finish();
         }

@@ -39,8 +39,8 @@ impl Completion for DurableSender {
     fn failed(&self, failure: DiskFailure) {
         panic!("{failure}");
     }
-    fn full(&self, full: bool) {
-        assert!(!full, "the disk is full");
+    fn full(&self, is_full: bool) {
+        assert!(!is_full, "the disk is full");
     }
 }
 
@@ -130,9 +130,9 @@ fn appends(c: &mut Criterion) {
             let path = temporary_path(name);
             format(&path, IDENTITY).unwrap();
             let (sender, durable_lsns) = channel();
-            let opened =
+            let opened_wal =
                 Wal::open(&path, IDENTITY, Options::default(), DurableSender(sender)).unwrap();
-            let mut log = Log::new(opened.wal, durable_lsns);
+            let mut log = Log::new(opened_wal.wal, durable_lsns);
             log.append_and_wait(batch_records, backlog_records);
             group.bench_function(format!("{name}/batch{batch_records}"), |b| {
                 b.iter(|| log.append_and_wait(batch_records, backlog_records));

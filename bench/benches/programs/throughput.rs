@@ -20,10 +20,10 @@ fn in_memory(c: &mut Criterion) {
     impl Visitor for BenchmarkVisitor<'_> {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             let mut group = self.0.benchmark_group(format!("in_memory/{}", A::NAME));
-            for (nodes, window) in NODE_COUNTS.iter().flat_map(|n| WINDOWS.map(|w| (*n, w))) {
+            for (node_count, window) in NODE_COUNTS.iter().flat_map(|n| WINDOWS.map(|w| (*n, w))) {
                 group.throughput(Throughput::Elements(window as u64));
-                group.bench_function(format!("n{nodes}_w{window}"), |b| {
-                    let mut cluster = InMemory::<A, L>::new(nodes, &A::Options::default())
+                group.bench_function(format!("n{node_count}_w{window}"), |b| {
+                    let mut cluster = InMemory::<A, L>::new(node_count, &A::Options::default())
                         .expect("the default options fit any number of members");
                     let timers_before = cluster.timers_fired();
                     b.iter(|| cluster.decide(window));
@@ -47,12 +47,12 @@ fn in_process(c: &mut Criterion) {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             let mut group = self.0.benchmark_group(format!("in_process/{}", A::NAME));
             group.sampling_mode(SamplingMode::Flat);
-            for clients in CLIENT_COUNTS {
-                group.throughput(Throughput::Elements(clients.into()));
-                group.bench_function(format!("n3_c{clients}"), |b| {
-                    let mut cluster = InProcess::<A>::new(3, clients, &A::Options::default())
+            for client_count in CLIENT_COUNTS {
+                group.throughput(Throughput::Elements(client_count.into()));
+                group.bench_function(format!("n3_c{client_count}"), |b| {
+                    let mut cluster = InProcess::<A>::new(3, client_count, &A::Options::default())
                         .expect("the default options fit three members");
-                    b.iter_custom(|operations| cluster.run(operations));
+                    b.iter_custom(|operations_per_client| cluster.run(operations_per_client));
                 });
             }
             group.finish();
@@ -67,14 +67,14 @@ fn reads(c: &mut Criterion) {
     fn bench<A: Runnable>(c: &mut Criterion, name: &str, options: &A::Options) {
         let mut group = c.benchmark_group(format!("reads/{name}"));
         group.sampling_mode(SamplingMode::Flat);
-        for clients in READER_COUNTS {
-            group.throughput(Throughput::Elements(clients.into()));
-            group.bench_function(format!("n3_c{clients}"), |b| {
-                let mut cluster = InProcess::<A>::new(3, clients, options)
+        for client_count in READER_COUNTS {
+            group.throughput(Throughput::Elements(client_count.into()));
+            group.bench_function(format!("n3_c{client_count}"), |b| {
+                let mut cluster = InProcess::<A>::new(3, client_count, options)
                     .expect("the options fit three members");
                 // Each client reads a key that it has written.
                 cluster.run(1);
-                b.iter_custom(|operations| cluster.read(operations));
+                b.iter_custom(|operations_per_client| cluster.read(operations_per_client));
             });
         }
         group.finish();
@@ -103,12 +103,12 @@ fn hot_key(c: &mut Criterion) {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             let mut group = self.0.benchmark_group(format!("hot_key/{}", A::NAME));
             group.sampling_mode(SamplingMode::Flat);
-            for clients in CONTENDER_COUNTS {
-                group.throughput(Throughput::Elements(clients.into()));
-                group.bench_function(format!("n3_c{clients}"), |b| {
-                    let mut cluster = InProcess::<A>::new(3, clients, &A::Options::default())
+            for client_count in CONTENDER_COUNTS {
+                group.throughput(Throughput::Elements(client_count.into()));
+                group.bench_function(format!("n3_c{client_count}"), |b| {
+                    let mut cluster = InProcess::<A>::new(3, client_count, &A::Options::default())
                         .expect("the default options fit three members");
-                    b.iter_custom(|operations| cluster.contend(operations));
+                    b.iter_custom(|operations_per_client| cluster.contend(operations_per_client));
                 });
             }
             group.finish();

@@ -222,7 +222,7 @@ fn transport(c: &mut Criterion) {
     let pair_runtime = Arc::clone(&remote_runtime);
     let setup_task = handle.spawn(async move { connect_pair(&pair_runtime).await });
     let pair = Arc::new(Mutex::new(handle.block_on(setup_task).expect("a pair")));
-    let run = |rounds, exchange: fn(&mut EndpointPair, u64) -> TimedFuture<'_>| {
+    let run_exchange = |rounds, exchange: fn(&mut EndpointPair, u64) -> TimedFuture<'_>| {
         let pair = Arc::clone(&pair);
         let task = handle.spawn(async move { exchange(&mut *pair.lock().await, rounds).await });
         handle.block_on(task).expect("an answer")
@@ -240,11 +240,11 @@ fn transport(c: &mut Criterion) {
     let mut group = c.benchmark_group("quic");
     group.throughput(Throughput::Elements(1));
     group.bench_function("echo", |b| {
-        b.iter_custom(|rounds| run(rounds, |pair, rounds| Box::pin(pair.echo(rounds))));
+        b.iter_custom(|rounds| run_exchange(rounds, |pair, rounds| Box::pin(pair.echo(rounds))));
     });
     group.throughput(Throughput::Bytes(CHUNK_BYTES as u64 * CHUNKS_PER_ITERATION));
     group.bench_function("stream_throughput", |b| {
-        b.iter_custom(|rounds| run(rounds, |pair, rounds| Box::pin(pair.stream(rounds))));
+        b.iter_custom(|rounds| run_exchange(rounds, |pair, rounds| Box::pin(pair.stream(rounds))));
     });
     group.finish();
     drop(pair);

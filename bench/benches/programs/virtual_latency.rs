@@ -15,12 +15,12 @@ fn in_virtual_time(c: &mut Criterion<settings::VirtualTime>) {
     impl Visitor for BenchmarkVisitor<'_> {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             let mut group = self.0.benchmark_group(format!("virtual/{}", A::NAME));
-            for nodes in [3, 5, 7] {
-                group.bench_function(format!("n{nodes}"), |b| {
-                    let mut cluster = VirtualTime::<A, L>::new(nodes, &A::Options::default())
+            for node_count in [3, 5, 7] {
+                group.bench_function(format!("n{node_count}"), |b| {
+                    let mut cluster = VirtualTime::<A, L>::new(node_count, &A::Options::default())
                         .expect("the default options fit any number of members");
-                    b.iter_custom(|commits| {
-                        (0..commits)
+                    b.iter_custom(|commit_count| {
+                        (0..commit_count)
                             .map(|_| cluster.decide().expect("nothing fails"))
                             .sum()
                     });

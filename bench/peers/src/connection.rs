@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use zookeeper_client::{Acls, CreateMode, Error};
 
 /// Concurrent requests while znodes are created; below the server's limit of 1,000.
-const CREATE_BATCH: usize = 500;
+const CREATE_BATCH_SIZE: usize = 500;
 
 /// Clones share the connection.
 #[derive(Clone)]
@@ -40,7 +40,7 @@ impl Connection {
             Self::ZooKeeper(client) => {
                 let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
                 let paths: Vec<_> = (0..key_count).map(|key| znode(&kv::key(key))).collect();
-                for paths in paths.chunks(CREATE_BATCH) {
+                for paths in paths.chunks(CREATE_BATCH_SIZE) {
                     let requests = paths.iter().map(|path| client.create(path, &[], &options));
                     for result in join_all(requests).await {
                         assert!(
@@ -61,8 +61,8 @@ impl Connection {
                 client.put(key, value, None).await.expect("a healthy etcd");
             }
             Self::ZooKeeper(client) => {
-                let written = client.set_data(&znode(&key), &value, None).await;
-                written.expect("a healthy ZooKeeper");
+                let write_result = client.set_data(&znode(&key), &value, None).await;
+                write_result.expect("a healthy ZooKeeper");
             }
         }
     }

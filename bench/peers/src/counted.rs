@@ -53,22 +53,27 @@ impl StateMachine for Counter {
 /// Three nodes of which the first leads, and their clients.
 pub(crate) struct CounterCluster<A: LogProtocol> {
     cluster: InProcess<A>,
-    clients: u64,
+    client_count: u64,
     counts: [Arc<Count>; 3],
 }
 
 impl<A: LogProtocol> CounterCluster<A> {
-    pub(crate) fn start(threads: Threads, clients: usize) -> Self {
-        let clients = u32::try_from(clients).expect("a few thousand");
+    pub(crate) fn start(threads: Threads, client_count: usize) -> Self {
+        let client_count = u32::try_from(client_count).expect("a few thousand");
         let counts: [Arc<Count>; 3] = Default::default();
-        let cluster =
-            InProcess::with_service(3, clients, threads, &A::Options::default(), |_, node, _| {
+        let cluster = InProcess::with_service(
+            3,
+            client_count,
+            threads,
+            &A::Options::default(),
+            |_, node, _| {
                 let counter = Counter(Arc::clone(&counts[usize::from(node.0) - 1]));
                 Box::new(LogService::new(node, counter, Limits::default()))
-            });
+            },
+        );
         Self {
             cluster: cluster.expect("the default options fit three members"),
-            clients: clients.into(),
+            client_count: client_count.into(),
             counts,
         }
     }
@@ -81,12 +86,12 @@ impl<A: LogProtocol> CounterCluster<A> {
 }
 
 impl<A: LogProtocol> Clients for CounterCluster<A> {
-    fn run(&mut self, operations: u64) -> Duration {
+    fn run(&mut self, operations_per_client: u64) -> Duration {
         let count_before = self.max_count();
-        let elapsed = self.cluster.run(operations);
+        let elapsed = self.cluster.run(operations_per_client);
         assert_eq!(
             self.max_count() - count_before,
-            operations * self.clients,
+            operations_per_client * self.client_count,
             "each command counts once"
         );
         elapsed

@@ -63,16 +63,19 @@ fn measure_turn(start: StartCluster, window: usize) -> f64 {
 
 /// The median turn of each system. The systems take turns.
 fn median_nanos_per_command(window: usize) -> Vec<f64> {
-    let mut times = vec![Vec::new(); CONTENDERS.len()];
+    let mut turn_nanos = vec![Vec::new(); CONTENDERS.len()];
     for _ in 0..TURNS {
-        for (contender, times) in CONTENDERS.iter().zip(&mut times) {
-            times.push(measure_turn(contender.2, window));
+        for (contender, turn_nanos) in CONTENDERS.iter().zip(&mut turn_nanos) {
+            turn_nanos.push(measure_turn(contender.2, window));
         }
     }
-    for times in &mut times {
-        times.sort_unstable_by(f64::total_cmp);
+    for turn_nanos in &mut turn_nanos {
+        turn_nanos.sort_unstable_by(f64::total_cmp);
     }
-    times.iter().map(|times| times[TURNS / 2]).collect()
+    turn_nanos
+        .iter()
+        .map(|turn_nanos| turn_nanos[TURNS / 2])
+        .collect()
 }
 
 /// Prints the table.
@@ -88,12 +91,12 @@ pub(crate) fn show() {
             if !is_ours {
                 return format!("{time:.0} ns");
             }
-            let others = column
+            let peer_times = column
                 .iter()
                 .zip(CONTENDERS)
                 .filter(|(_, (_, is_ours, _))| !is_ours);
-            let best = best(others.map(|(time, _)| *time), f64::min);
-            format!("{time:.0} ns ({:.2}×)", time / best)
+            let best_peer_time = best(peer_times.map(|(time, _)| *time), f64::min);
+            format!("{time:.0} ns ({:.2}×)", time / best_peer_time)
         });
         table.add_row(std::iter::once((*name).to_owned()).chain(cells));
     }

@@ -21,36 +21,36 @@ const TRIAL_DURATION: Duration = Duration::from_millis(60);
 
 /// Three nodes and their clients.
 pub(crate) trait Clients {
-    /// Has all clients concurrently perform `operations` sequential operations each. Returns the
+    /// Has all clients concurrently perform `operations_per_client` sequential operations each. Returns the
     /// elapsed time.
-    fn run(&mut self, operations: u64) -> Duration;
+    fn run(&mut self, operations_per_client: u64) -> Duration;
 }
 
 impl<A: Runnable> Clients for InProcess<A> {
-    fn run(&mut self, operations: u64) -> Duration {
-        Self::run(self, operations)
+    fn run(&mut self, operations_per_client: u64) -> Duration {
+        Self::run(self, operations_per_client)
     }
 }
 
 type StartCluster = fn(usize) -> Box<dyn Clients>;
 
-fn on_one_thread<A: LogProtocol>(clients: usize) -> Box<dyn Clients> {
-    Box::new(CounterCluster::<A>::start(Threads::One, clients))
+fn on_one_thread<A: LogProtocol>(client_count: usize) -> Box<dyn Clients> {
+    Box::new(CounterCluster::<A>::start(Threads::One, client_count))
 }
 
-fn on_two_threads<A: LogProtocol>(clients: usize) -> Box<dyn Clients> {
-    Box::new(CounterCluster::<A>::start(Threads::Two, clients))
+fn on_two_threads<A: LogProtocol>(client_count: usize) -> Box<dyn Clients> {
+    Box::new(CounterCluster::<A>::start(Threads::Two, client_count))
 }
 
 /// As in `cargo bench`. Each of the three nodes does more for a command than a peer's does.
-fn with_store<A: Runnable>(clients: usize) -> Box<dyn Clients> {
-    let clients = u32::try_from(clients).expect("a few thousand");
-    let cluster = InProcess::<A>::new(3, clients, &A::Options::default());
+fn with_store<A: Runnable>(client_count: usize) -> Box<dyn Clients> {
+    let client_count = u32::try_from(client_count).expect("a few thousand");
+    let cluster = InProcess::<A>::new(3, client_count, &A::Options::default());
     Box::new(cluster.expect("the default options fit three members"))
 }
 
-fn open_raft(layout: Layout, clients: usize) -> Box<dyn Clients> {
-    Box::new(OpenRaft::start(layout, clients))
+fn open_raft(layout: Layout, client_count: usize) -> Box<dyn Clients> {
+    Box::new(OpenRaft::start(layout, client_count))
 }
 
 /// Ours is last. It is compared with the best of the others.
@@ -58,20 +58,20 @@ const CONTENDERS: [(&str, bool, StartCluster); 10] = [
     (
         "openraft 0.10.0-alpha.37, one runtime of two workers",
         false,
-        |clients| open_raft(Layout::Shared, clients),
+        |client_count| open_raft(Layout::Shared, client_count),
     ),
-    ("the same, one thread", false, |clients| {
-        open_raft(Layout::Single, clients)
+    ("the same, one thread", false, |client_count| {
+        open_raft(Layout::Single, client_count)
     }),
     (
         "the same, a worker for nodes and one for clients",
         false,
-        |clients| open_raft(Layout::Split, clients),
+        |client_count| open_raft(Layout::Split, client_count),
     ),
     (
         "the same, the leader with the clients, the others apart",
         false,
-        |clients| open_raft(Layout::LeaderWithClients, clients),
+        |client_count| open_raft(Layout::LeaderWithClients, client_count),
     ),
     (
         "multipaxos, one thread",
@@ -102,23 +102,25 @@ const CONTENDERS: [(&str, bool, StartCluster); 10] = [
 ];
 
 /// Operations per second of a fresh cluster, in one turn.
-fn measure_turn(start: StartCluster, clients: usize) -> f64 {
-    let mut cluster = start(clients);
-    let (mut batch_size, mut elapsed) = (1, cluster.run(1));
+fn measure_turn(start: StartCluster, client_count: usize) -> f64 {
+    let mut cluster = start(client_count);
+    let (mut operations_per_client, mut elapsed) = (1, cluster.run(1));
     while elapsed < TRIAL_DURATION {
-        batch_size *= 2;
-        elapsed = cluster.run(batch_size);
+        operations_per_client *= 2;
+        elapsed = cluster.run(operations_per_client);
     }
-    let batch_size =
-        (batch_size as f64 * TURN_DURATION.as_secs_f64() / elapsed.as_secs_f64()).max(1.0) as u64;
-    (batch_size * clients as u64) as f64 / cluster.run(batch_size).as_secs_f64()
+    let operations_per_client = (operations_per_client as f64 * TURN_DURATION.as_secs_f64()
+        / elapsed.as_secs_f64())
+    .max(1.0) as u64;
+    (operations_per_client * client_count as u64) as f64
+        / cluster.run(operations_per_client).as_secs_f64()
 }
 
-fn median_rates(clients: usize) -> Vec<f64> {
+fn median_rates(client_count: usize) -> Vec<f64> {
     let mut rates = vec![Vec::new(); CONTENDERS.len()];
     for _ in 0..TURNS {
         for (contender, rates) in CONTENDERS.iter().zip(&mut rates) {
-            rates.push(measure_turn(contender.2, clients));
+            rates.push(measure_turn(contender.2, client_count));
         }
     }
     for rates in &mut rates {
@@ -129,9 +131,9 @@ fn median_rates(clients: usize) -> Vec<f64> {
 
 /// Prints the table.
 pub(crate) fn show() {
-    let column_headings = CLIENT_COUNTS.map(|clients| match clients {
+    let column_headings = CLIENT_COUNTS.map(|client_count| match client_count {
         1 => "1 client".to_owned(),
-        _ => format!("{clients} clients"),
+        _ => format!("{client_count} clients"),
     });
     let mut table = table("operations per second, in process", column_headings);
     let columns: Vec<Vec<f64>> = CLIENT_COUNTS.into_iter().map(median_rates).collect();
@@ -141,12 +143,12 @@ pub(crate) fn show() {
             if !is_ours {
                 return format!("{rate:.0}");
             }
-            let others = column
+            let peer_rates = column
                 .iter()
                 .zip(CONTENDERS)
                 .filter(|(_, (_, is_ours, _))| !is_ours);
-            let best = best(others.map(|(rate, _)| *rate), f64::max);
-            format!("{rate:.0} ({:.2}×)", rate / best)
+            let best_peer_rate = best(peer_rates.map(|(rate, _)| *rate), f64::max);
+            format!("{rate:.0} ({:.2}×)", rate / best_peer_rate)
         });
         table.add_row(std::iter::once((*name).to_owned()).chain(cells));
     }

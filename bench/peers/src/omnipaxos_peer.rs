@@ -1,7 +1,7 @@
 //! omnipaxos with its own storage in memory. Its log is never trimmed within a turn. So its entries are not
 //! freed either, which would cost it more.
 
-use crate::{Cluster, PAYLOAD};
+use crate::{Cluster, PAYLOAD_BYTES};
 use omnipaxos::{
     ClusterConfig, OmniPaxos, OmniPaxosConfig, ServerConfig, macros::Entry, messages::Message,
 };
@@ -10,12 +10,12 @@ use omnipaxos_storage::memory_storage::MemoryStorage;
 #[derive(Clone, Debug, Entry)]
 struct Command {
     /// Inline, because omnipaxos clones an entry several times.
-    _payload: [u8; PAYLOAD],
+    _payload: [u8; PAYLOAD_BYTES],
 }
 
 struct ThreeNodes {
     nodes: Vec<OmniPaxos<Command, MemoryStorage<Command>>>,
-    leader: usize,
+    leader_index: usize,
     in_flight: Vec<Message<Command>>,
     /// How much of each node's log has been read.
     entries_read: [usize; 3],
@@ -42,25 +42,28 @@ impl Cluster for ThreeNodes {
     fn decide(&mut self, window: usize) {
         for _ in 0..window {
             let command = Command {
-                _payload: [7; PAYLOAD],
+                _payload: [7; PAYLOAD_BYTES],
             };
-            let appended = self.nodes[self.leader].append(command);
-            appended.expect("a leader takes commands");
+            let append_result = self.nodes[self.leader_index].append(command);
+            append_result.expect("a leader takes commands");
         }
         self.settle();
         for (node, entries_read) in self.nodes.iter().zip(&mut self.entries_read) {
-            let decided = node
+            let decided_count = node
                 .read_decided_suffix(*entries_read)
                 .map_or(0, |suffix| suffix.len());
-            assert_eq!(decided, window, "every node has decided every command");
-            *entries_read += decided;
+            assert_eq!(
+                decided_count, window,
+                "every node has decided every command"
+            );
+            *entries_read += decided_count;
         }
     }
 }
 
 /// The leader sends commands on once it has `batch_size` of them.
 pub(crate) fn start(batch_size: usize) -> Box<dyn Cluster> {
-    let node = |pid| {
+    let new_node = |pid| {
         let config = OmniPaxosConfig {
             cluster_config: ClusterConfig {
                 configuration_id: 1,
@@ -76,8 +79,8 @@ pub(crate) fn start(batch_size: usize) -> Box<dyn Cluster> {
         config.build(MemoryStorage::default()).expect("it is valid")
     };
     let mut cluster = ThreeNodes {
-        nodes: (1..=3).map(node).collect(),
-        leader: 0,
+        nodes: (1..=3).map(new_node).collect(),
+        leader_index: 0,
         in_flight: Vec::new(),
         entries_read: [0; 3],
     };
@@ -92,6 +95,6 @@ pub(crate) fn start(batch_size: usize) -> Box<dyn Cluster> {
     // A second time, so that the leader has finished its prepare phase.
     cluster.settle();
     let leader = cluster.nodes[0].get_current_leader().expect("just elected");
-    cluster.leader = leader.0 as usize - 1;
+    cluster.leader_index = leader.0 as usize - 1;
     Box::new(cluster)
 }

@@ -3,7 +3,7 @@
 //! one-shot responders, inline batches, nodes without addresses. Leaders are identified by their term alone,
 //! which is faster here than its default.
 
-use crate::{PAYLOAD, in_process::Clients};
+use crate::{PAYLOAD_BYTES, in_process::Clients};
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use openraft::{
     Config, EntryPayload, OptionalSend, Raft, RaftLogReader, RaftSnapshotBuilder, RaftTypeConfig,
@@ -53,7 +53,7 @@ pub(crate) enum Layout {
 }
 
 #[derive(Clone, Debug)]
-struct Command([u8; PAYLOAD]);
+struct Command([u8; PAYLOAD_BYTES]);
 
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -111,18 +111,18 @@ impl Log {
 
     fn entries_in(&self, range: &impl RangeBounds<u64>) -> Vec<Entry> {
         let store = self.read_state();
-        let first = match range.start_bound() {
-            Bound::Included(first) => *first,
+        let first_index = match range.start_bound() {
+            Bound::Included(first_index) => *first_index,
             Bound::Excluded(before) => before + 1,
             Bound::Unbounded => 0,
         };
         let end = match range.end_bound() {
-            Bound::Included(last) => last + 1,
+            Bound::Included(last_index) => last_index + 1,
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
         let end = end.min(store.entries.len() as u64);
-        store.entries[first.min(end) as usize..end as usize].to_vec()
+        store.entries[first_index.min(end) as usize..end as usize].to_vec()
     }
 }
 
@@ -169,18 +169,18 @@ impl RaftLogStorage<Types> for Log {
         Ok(())
     }
 
-    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<Types>) -> io::Result<()>
+    async fn append<I>(&mut self, entries: I, flush_callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
     {
         self.write_state().entries.extend(entries);
-        flushed.io_completed(Ok(()));
+        flush_callback.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        let count = last.map_or(0, |last| last.index as usize + 1);
-        self.write_state().entries.truncate(count);
+    async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
+        let retained_count = last_log_id.map_or(0, |last_log_id| last_log_id.index as usize + 1);
+        self.write_state().entries.truncate(retained_count);
         Ok(())
     }
 
@@ -192,9 +192,9 @@ impl RaftLogStorage<Types> for Log {
 /// A state machine that counts.
 #[derive(Default)]
 struct Counter {
-    applied: Option<LogId>,
+    last_applied: Option<LogId>,
     members: StoredMembershipOf<Types>,
-    commands: u64,
+    command_count: u64,
 }
 
 impl RaftStateMachine<Types> for Counter {
@@ -202,7 +202,7 @@ impl RaftStateMachine<Types> for Counter {
     type SnapshotBuilder = NoSnapshots;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembershipOf<Types>)> {
-        Ok((self.applied, self.members.clone()))
+        Ok((self.last_applied, self.members.clone()))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
@@ -210,10 +210,10 @@ impl RaftStateMachine<Types> for Counter {
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            self.applied = Some(entry.log_id);
+            self.last_applied = Some(entry.log_id);
             match entry.payload {
                 EntryPayload::Blank => {}
-                EntryPayload::Normal(_) => self.commands += 1,
+                EntryPayload::Normal(_) => self.command_count += 1,
                 EntryPayload::Membership(members) => {
                     self.members = StoredMembership::new(Some(entry.log_id), members);
                 }
@@ -336,7 +336,7 @@ impl RaftNetworkV2<Types> for PeerConnection {
 /// Three nodes of which the first leads, and their clients.
 pub(crate) struct OpenRaft {
     nodes: Vec<Node>,
-    clients: usize,
+    client_count: usize,
     commands_written: u64,
     /// Of the clients, and of nodes that have no other.
     client_runtime: Runtime,
@@ -348,9 +348,9 @@ fn current_thread_runtime() -> Runtime {
     runtime.expect("this thread is there")
 }
 
-fn multi_thread_runtime(count: usize) -> Runtime {
+fn multi_thread_runtime(worker_count: usize) -> Runtime {
     let runtime = Builder::new_multi_thread()
-        .worker_threads(count)
+        .worker_threads(worker_count)
         .enable_time()
         .build();
     runtime.expect("threads can be had")
@@ -358,7 +358,7 @@ fn multi_thread_runtime(count: usize) -> Runtime {
 
 impl OpenRaft {
     /// Starts them, and waits until the first leads.
-    pub(crate) fn start(layout: Layout, clients: usize) -> Self {
+    pub(crate) fn start(layout: Layout, client_count: usize) -> Self {
         let (client_runtime, node_runtime) = match layout {
             Layout::Shared => (multi_thread_runtime(2), None),
             Layout::Single => (current_thread_runtime(), None),
@@ -366,21 +366,21 @@ impl OpenRaft {
             Layout::LeaderWithClients => (current_thread_runtime(), Some(multi_thread_runtime(1))),
         };
         let directory = NodeDirectory::default();
-        let node = |id| {
-            let with_clients = id == 0 && matches!(layout, Layout::LeaderWithClients);
+        let start_on_runtime = |id| {
+            let uses_client_runtime = id == 0 && matches!(layout, Layout::LeaderWithClients);
             let runtime = node_runtime
                 .as_ref()
-                .filter(|_| !with_clients)
+                .filter(|_| !uses_client_runtime)
                 .unwrap_or(&client_runtime);
             // A node's tasks stay on the runtime on which it was started.
-            runtime.block_on(node(id, directory.clone()))
+            runtime.block_on(start_node(id, directory.clone()))
         };
-        let nodes: Vec<Node> = (0..3).map(node).collect();
+        let nodes: Vec<Node> = (0..3).map(start_on_runtime).collect();
         assert!(directory.0.set(nodes.clone()).is_ok(), "it was empty");
         client_runtime.block_on(elect(&nodes));
         Self {
             nodes,
-            clients,
+            client_count,
             commands_written: 0,
             client_runtime,
             _node_runtime: node_runtime,
@@ -388,7 +388,7 @@ impl OpenRaft {
     }
 }
 
-async fn node(id: u64, directory: NodeDirectory) -> Node {
+async fn start_node(id: u64, directory: NodeDirectory) -> Node {
     let config = Config {
         heartbeat_interval: 1_000,
         election_timeout_min: 5_000,
@@ -414,17 +414,17 @@ async fn elect(nodes: &[Node]) {
 }
 
 impl Clients for OpenRaft {
-    fn run(&mut self, operations: u64) -> Duration {
+    fn run(&mut self, operations_per_client: u64) -> Duration {
         let leader = self.nodes[0].clone();
-        let clients = self.clients;
+        let client_count = self.client_count;
         let elapsed = self.client_runtime.block_on(async move {
             let start = Instant::now();
             let mut tasks = JoinSet::new();
-            for _ in 0..clients {
+            for _ in 0..client_count {
                 let leader = leader.clone();
                 tasks.spawn(async move {
-                    for _ in 0..operations {
-                        let command = Command([7; PAYLOAD]);
+                    for _ in 0..operations_per_client {
+                        let command = Command([7; PAYLOAD_BYTES]);
                         leader.client_write(command).await.expect("nothing fails");
                     }
                 });
@@ -432,7 +432,7 @@ impl Clients for OpenRaft {
             tasks.join_all().await;
             start.elapsed()
         });
-        self.commands_written += operations * clients as u64;
+        self.commands_written += operations_per_client * client_count as u64;
         elapsed
     }
 }
@@ -447,7 +447,7 @@ impl Drop for OpenRaft {
                 let all_applied = waiter.applied_index_at_least(Some(1 + commands_written), "all");
                 all_applied.await.expect("they arrive");
                 let applied_commands =
-                    node.with_state_machine(|counter| Box::pin(async { counter.commands }));
+                    node.with_state_machine(|counter| Box::pin(async { counter.command_count }));
                 assert_eq!(applied_commands.await.expect("it runs"), commands_written);
             }
             for node in &self.nodes {

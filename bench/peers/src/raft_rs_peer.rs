@@ -1,7 +1,7 @@
 //! raft-rs with its own storage in memory, driven by its ready loop. The leader broadcasts each commit index, as
 //! by default.
 
-use crate::{Cluster, PAYLOAD};
+use crate::{Cluster, PAYLOAD_BYTES};
 use bytes::Bytes;
 use raft_rs::{
     Config, RawNode, StateRole,
@@ -15,7 +15,7 @@ struct ThreeNodes {
     in_flight: Vec<Message>,
     decided_counts: [u64; 3],
     /// Whether a window is one proposal.
-    batched: bool,
+    is_batched: bool,
 }
 
 fn count_commands(entries: &[Entry]) -> u64 {
@@ -29,7 +29,7 @@ impl ThreeNodes {
     /// `RawNode::propose` sends the same message, with a single entry.
     fn propose(&mut self, command_count: usize) {
         let entry = || Entry {
-            data: Bytes::from_static(&[7; PAYLOAD]),
+            data: Bytes::from_static(&[7; PAYLOAD_BYTES]),
             ..Entry::default()
         };
         let mut message = Message {
@@ -38,8 +38,8 @@ impl ThreeNodes {
             ..Message::default()
         };
         message.set_msg_type(MessageType::MsgPropose);
-        let proposed = self.nodes[0].step(message);
-        proposed.expect("a leader takes commands");
+        let propose_result = self.nodes[0].step(message);
+        propose_result.expect("a leader takes commands");
     }
 
     /// One round of a node's ready loop. Returns whether there was anything to do.
@@ -52,16 +52,16 @@ impl ThreeNodes {
         self.in_flight.extend(ready.take_messages());
         self.decided_counts[node_index] += count_commands(&ready.take_committed_entries());
         if !ready.entries().is_empty() {
-            let stored = node.store().wl().append(ready.entries());
-            stored.expect("memory takes everything");
+            let append_result = node.store().wl().append(ready.entries());
+            append_result.expect("memory takes everything");
         }
         if let Some(state) = ready.hs() {
             node.store().wl().set_hardstate(state.clone());
         }
         self.in_flight.extend(ready.take_persisted_messages());
         let mut light_ready = node.advance(ready);
-        if let Some(commit) = light_ready.commit_index() {
-            node.store().wl().mut_hard_state().set_commit(commit);
+        if let Some(commit_index) = light_ready.commit_index() {
+            node.store().wl().mut_hard_state().set_commit(commit_index);
         }
         self.in_flight.extend(light_ready.take_messages());
         self.decided_counts[node_index] += count_commands(&light_ready.take_committed_entries());
@@ -71,13 +71,17 @@ impl ThreeNodes {
 
     fn settle(&mut self) {
         loop {
-            let busy = (0..3).fold(false, |busy, node_index| self.ready(node_index) || busy);
-            if !busy && self.in_flight.is_empty() {
+            let is_busy = (0..3).fold(false, |is_busy, node_index| {
+                self.ready(node_index) || is_busy
+            });
+            if !is_busy && self.in_flight.is_empty() {
                 return;
             }
             for message in self.in_flight.drain(..) {
-                let to = message.to as usize - 1;
-                self.nodes[to].step(message).expect("peers know each other");
+                let receiver_index = message.to as usize - 1;
+                self.nodes[receiver_index]
+                    .step(message)
+                    .expect("peers know each other");
             }
         }
     }
@@ -86,7 +90,7 @@ impl ThreeNodes {
 impl Cluster for ThreeNodes {
     fn decide(&mut self, window: usize) {
         let count_before = self.decided_counts;
-        if self.batched {
+        if self.is_batched {
             self.propose(window);
         } else {
             (0..window).for_each(|_| self.propose(1));
@@ -102,27 +106,27 @@ impl Cluster for ThreeNodes {
     }
 }
 
-/// `batched`: whether a window is one proposal, and appends to one follower that wait are sent as one message.
-pub(crate) fn start(batched: bool) -> Box<dyn Cluster> {
+/// `is_batched`: whether a window is one proposal, and appends to one follower that wait are sent as one message.
+pub(crate) fn start(is_batched: bool) -> Box<dyn Cluster> {
     let logger = Logger::root(Discard, o!());
-    let node = |id| {
+    let new_node = |id| {
         let config = Config {
             id,
             election_tick: 10,
             heartbeat_tick: 3,
             max_size_per_msg: 1 << 20,
             max_inflight_msgs: 256,
-            batch_append: batched,
+            batch_append: is_batched,
             ..Config::default()
         };
         let storage = MemStorage::new_with_conf_state((vec![1, 2, 3], Vec::new()));
         RawNode::new(&config, storage, &logger).expect("it is valid")
     };
     let mut cluster = ThreeNodes {
-        nodes: (1..=3).map(node).collect(),
+        nodes: (1..=3).map(new_node).collect(),
         in_flight: Vec::new(),
         decided_counts: [0; 3],
-        batched,
+        is_batched,
     };
     cluster.nodes[0].campaign().expect("nobody leads");
     cluster.settle();

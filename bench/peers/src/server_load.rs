@@ -29,18 +29,18 @@ pub(crate) struct Load {
     pub(crate) system: String,
     pub(crate) endpoint: String,
     pub(crate) seconds: f64,
-    pub(crate) bytes: usize,
-    pub(crate) clients: u32,
+    pub(crate) payload_bytes: usize,
+    pub(crate) client_count: u32,
     /// Puts per second of all clients together; zero for a closed loop.
     pub(crate) rate: f64,
     /// The members' processes, whose CPU time and memory are counted.
-    pub(crate) members: Vec<u32>,
+    pub(crate) member_pids: Vec<u32>,
 }
 
 /// Measures, and prints the run as one line of JSON.
 pub(crate) fn show(load: &Load) {
     let workload = Workload {
-        payload: load.bytes,
+        payload: load.payload_bytes,
         seed: SEED,
         ..Workload::default()
     };
@@ -48,7 +48,7 @@ pub(crate) fn show(load: &Load) {
         .enable_all()
         .build();
     let (measured, cpu_used) = runtime.expect("threads").block_on(measure(load, &workload));
-    let run = run(load, &workload, measured, cpu_used);
+    let run = report_run(load, &workload, measured, cpu_used);
     println!(
         "{}",
         serde_json::to_string(&run).expect("names are strings")
@@ -56,22 +56,27 @@ pub(crate) fn show(load: &Load) {
 }
 
 /// The run as a report has it.
-fn run(load: &Load, workload: &Workload, measured: Measured, cpu_used: Duration) -> model::Run {
+fn report_run(
+    load: &Load,
+    workload: &Workload,
+    measured: Measured,
+    cpu_used: Duration,
+) -> model::Run {
     let rate = (load.rate > 0.0).then_some(load.rate);
-    let nodes = load.members.len() as u32;
+    let node_count = load.member_pids.len() as u32;
     // As for our nodes, count the operations that ended while CPU time was measured.
-    let completed = measured.throughput_ops * load.seconds;
-    let mut evidence = RunEvidence::of(&measured, load.clients, rate);
+    let completed_count = measured.throughput_ops * load.seconds;
+    let mut evidence = RunEvidence::of(&measured, load.client_count, rate);
     evidence.rate = rate.and_then(|_| missed_rate(&measured, load.seconds));
-    evidence.load = Some((nodes + 1, cores()));
+    evidence.load = Some((node_count + 1, cores()));
     let mut run = model::Run::default();
     run.judge(&evidence);
     if let Some(reason) = nothing_done(&measured.counts) {
         run.invalidate(model::DefectKind::NoProgress, reason);
     }
     run.algorithm.clone_from(&load.system);
-    run.nodes = nodes;
-    run.clients = load.clients;
+    run.nodes = node_count;
+    run.clients = load.client_count;
     run.mode = rate.map_or(model::Loop::Closed, |_| model::Loop::Open);
     run.rate = rate;
     run.payload = workload.payload as u32;
@@ -89,9 +94,9 @@ fn run(load: &Load, workload: &Workload, measured: Measured, cpu_used: Duration)
     run.per_operation = model::PerOperation::UNKNOWN;
     // Zero means that no member was named, or that the kernel does not report it.
     if !cpu_used.is_zero() {
-        run.per_operation.cpu_us = cpu_used.as_secs_f64() * 1e6 / completed;
+        run.per_operation.cpu_us = cpu_used.as_secs_f64() * 1e6 / completed_count;
     }
-    run.rss_bytes_max = resident_bytes_max(&load.members).unwrap_or(0);
+    run.rss_bytes_max = resident_bytes_max(&load.member_pids).unwrap_or(0);
     run
 }
 
@@ -101,28 +106,28 @@ fn cpu_time(member_pids: &[u32]) -> Duration {
     if !cfg!(target_os = "linux") {
         return Duration::ZERO;
     }
-    let ticks = |pid: &u32| {
+    let process_ticks = |pid: &u32| {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("a member runs");
         // The second field is the program's name in brackets, which may hold anything.
         let (_, fields) = stat.rsplit_once(')').expect("a process has a name");
-        let times = fields.split_whitespace().skip(11).take(2);
-        times
+        let cpu_time_fields = fields.split_whitespace().skip(11).take(2);
+        cpu_time_fields
             .map(|ticks| ticks.parse::<u64>().expect("clock ticks"))
             .sum::<u64>()
     };
-    let ticks: u64 = member_pids.iter().map(ticks).sum();
+    let ticks: u64 = member_pids.iter().map(process_ticks).sum();
     Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
 /// The peak resident memory of the member that took most, as of our nodes. It includes the pages of its database, which etcd maps.
 fn resident_bytes_max(member_pids: &[u32]) -> Option<u64> {
-    member_pids.iter().try_fold(0, |highest: u64, pid| {
+    member_pids.iter().try_fold(0, |max_bytes: u64, pid| {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let peak = status
+        let peak_text = status
             .lines()
             .find_map(|line| line.strip_prefix("VmHWM:"))?;
-        let kib: u64 = peak.split_whitespace().next()?.parse().ok()?;
-        Some(highest.max(kib << 10))
+        let kib: u64 = peak_text.split_whitespace().next()?.parse().ok()?;
+        Some(max_bytes.max(kib << 10))
     })
 }
 
@@ -171,7 +176,7 @@ fn next_put(operations: &mut Operations) -> (Bytes, Bytes) {
 /// Figures of the puts, and the members' CPU time meanwhile.
 async fn measure(load: &Load, workload: &Workload) -> (Measured, Duration) {
     let mut connections = Vec::new();
-    for _ in 0..load.clients.div_ceil(CLIENTS_PER_CONNECTION) {
+    for _ in 0..load.client_count.div_ceil(CLIENTS_PER_CONNECTION) {
         connections.push(Connection::open(&load.system, &load.endpoint).await);
     }
     connections[0].create_keys(workload.keys).await;
@@ -189,17 +194,17 @@ async fn measure(load: &Load, workload: &Workload) -> (Measured, Duration) {
     let mut tasks = JoinSet::new();
     if load.rate > 0.0 {
         let schedule = Schedule::new(load.rate, Arrivals::Poisson, 0, 1, SEED).expect("a rate");
-        tasks.spawn(at_rate(
+        tasks.spawn(run_open_loop(
             connections,
-            load.clients,
+            load.client_count,
             schedule,
             operations(0),
             Arc::clone(&shared),
         ));
     } else {
-        for client_number in 0..load.clients {
+        for client_number in 0..load.client_count {
             let connection = connections[client_number as usize % connections.len()].clone();
-            tasks.spawn(client(
+            tasks.spawn(run_closed_loop_client(
                 connection,
                 client_number,
                 operations(client_number),
@@ -208,9 +213,9 @@ async fn measure(load: &Load, workload: &Workload) -> (Measured, Duration) {
         }
     }
     tokio::time::sleep_until(shared.started_at + WARM_UP).await;
-    let cpu_before = cpu_time(&load.members);
+    let cpu_before = cpu_time(&load.member_pids);
     tokio::time::sleep_until(shared.started_at + window.end()).await;
-    let cpu_used = cpu_time(&load.members) - cpu_before;
+    let cpu_used = cpu_time(&load.member_pids) - cpu_before;
     tasks.join_all().await;
     let shared = Arc::into_inner(shared).expect("every client has ended");
     (shared.records.close().recorder().measured(), cpu_used)
@@ -218,16 +223,16 @@ async fn measure(load: &Load, workload: &Workload) -> (Measured, Duration) {
 
 /// Puts at given moments, as our nodes get them: each by the first free client, and timed from the moment at which it
 /// was due.
-async fn at_rate(
+async fn run_open_loop(
     connections: Vec<Connection>,
-    clients: u32,
+    client_count: u32,
     schedule: Schedule,
     mut operations: Operations,
     shared: Arc<Shared>,
 ) {
     let (runtime, free_clients) = (
         Handle::current(),
-        Arc::new(Semaphore::new(clients as usize)),
+        Arc::new(Semaphore::new(client_count as usize)),
     );
     // On a thread of its own: the runtime's timers have a resolution of a millisecond, which would be most of the
     // latency.
@@ -237,7 +242,7 @@ async fn at_rate(
         for (operation_index, intended_start) in schedule.take_while(|time| *time < end).enumerate()
         {
             thread::sleep(intended_start.saturating_sub(shared.now()));
-            let client = operation_index as u32 % clients;
+            let client = operation_index as u32 % client_count;
             shared.records.issue(client, intended_start);
             let (mut connection, free_clients) = (
                 connections[operation_index % connections.len()].clone(),
@@ -267,7 +272,7 @@ async fn at_rate(
 }
 
 /// Sends the next put after each response.
-async fn client(
+async fn run_closed_loop_client(
     mut connection: Connection,
     client_number: u32,
     mut operations: Operations,

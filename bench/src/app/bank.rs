@@ -10,10 +10,10 @@ use consensus_core::{
 };
 
 /// Moves one unit from node 1's account to that of every other node. The sum stays zero, and each
-/// of the `nodes` nodes is a participant that writes.
+/// of the `node_count` nodes is a participant that writes.
 #[must_use]
-pub fn transfer(nodes: u16, account: u64, age: u64, note: Bytes) -> Operation {
-    Participants::new(nodes, None).transfer(account, age, note)
+pub fn transfer(node_count: u16, account: u64, age: u64, note: Bytes) -> Operation {
+    Participants::new(node_count, None).transfer(account, age, note)
 }
 
 /// The body of an operation.
@@ -57,8 +57,9 @@ mod tests {
 
     #[test]
     fn a_transfer_sums_to_zero_and_involves_every_node() {
-        for nodes in [2, 3, 7] {
-            let Operation::Transfer { updates, .. } = transfer(nodes, 5, 1, Bytes::new()) else {
+        for node_count in [2, 3, 7] {
+            let Operation::Transfer { updates, .. } = transfer(node_count, 5, 1, Bytes::new())
+            else {
                 panic!("a transfer is a transfer")
             };
             assert_eq!(updates.iter().map(|update| update.delta).sum::<i64>(), 0);
@@ -66,7 +67,7 @@ mod tests {
                 updates.iter().all(|update| update.delta != 0),
                 "zero would be read-only"
             );
-            assert_eq!(updates.len(), usize::from(nodes));
+            assert_eq!(updates.len(), usize::from(node_count));
         }
     }
 

@@ -14,27 +14,32 @@ use consensus_core::{
 #[derive(Clone, Debug)]
 pub struct Client {
     contract: Contract,
-    number: u64,
-    nodes: u16,
+    client_number: u64,
+    node_count: u16,
     home: NodeId,
     sequence: u64,
     payload: Vec<u8>,
 }
 
 impl Client {
-    /// Creates client `number` for a cluster of nodes 1 to `nodes`. The payload is at least eight
+    /// Creates client `client_number` for a cluster of nodes 1 to `node_count`. The payload is at least eight
     /// bytes. A register has no leader, so its clients are spread over the nodes. Others start at
     /// node 1 and follow redirects.
     #[must_use]
-    pub fn new(contract: Contract, number: u32, nodes: u16, payload_bytes: usize) -> Self {
+    pub fn new(
+        contract: Contract,
+        client_number: u32,
+        node_count: u16,
+        payload_bytes: usize,
+    ) -> Self {
         let home = match contract {
-            Contract::Register => 1 + (number % u32::from(nodes)) as u16,
+            Contract::Register => 1 + (client_number % u32::from(node_count)) as u16,
             Contract::ReplicatedLog | Contract::AtomicCommit => 1,
         };
         Self {
             contract,
-            number: number.into(),
-            nodes,
+            client_number: client_number.into(),
+            node_count,
             home: NodeId(home),
             sequence: 0,
             payload: vec![7; payload_bytes.max(8)],
@@ -44,7 +49,7 @@ impl Client {
     /// The client ID that it sends.
     #[must_use]
     pub fn id(&self) -> ClientId {
-        ClientId(u128::from(self.number) + 1)
+        ClientId(u128::from(self.client_number) + 1)
     }
 
     /// The node to which it sends.
@@ -72,12 +77,12 @@ impl Client {
         if self.sequence == 0 {
             return Bytes::new();
         }
-        self.write_body(self.number)
+        self.write_body(self.client_number)
     }
 
     /// The body of a read of the client's own key.
     pub(crate) fn read_body(&self) -> Bytes {
-        let key = kv::key(self.number);
+        let key = kv::key(self.client_number);
         consensus_core::kv::encode(&consensus_core::kv::Operation::Get { key })
     }
 
@@ -93,7 +98,7 @@ impl Client {
             }
             Contract::AtomicCommit => {
                 let value = Bytes::copy_from_slice(&self.payload);
-                bank::body(&bank::transfer(self.nodes, key, self.sequence, value))
+                bank::body(&bank::transfer(self.node_count, key, self.sequence, value))
             }
         }
     }
@@ -110,10 +115,10 @@ impl Client {
     /// Whether to retry after this rejection. Follows a redirect.
     pub fn retries(&mut self, refusal: Refusal) -> bool {
         if let Refusal::NotLeader(hint) = refusal {
-            let next = 1 + self.home.0 % self.nodes;
+            let next_node = 1 + self.home.0 % self.node_count;
             self.home = hint
                 .filter(|node| *node != self.home)
-                .unwrap_or(NodeId(next));
+                .unwrap_or(NodeId(next_node));
         }
         kv::may_retry(refusal)
     }

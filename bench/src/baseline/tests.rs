@@ -60,10 +60,10 @@ async fn durable_store_logs_every_acknowledged_write() {
         cluster: consensus_core::ClusterId(0),
         node: consensus_core::NodeId(1),
     };
-    let opened =
+    let opened_wal =
         wal::Wal::open(&directory, identity, wal::Options::default(), NoopObserver).unwrap();
-    assert_eq!(opened.records.len(), 100);
-    drop(opened);
+    assert_eq!(opened_wal.records.len(), 100);
+    drop(opened_wal);
 }
 
 struct NoopObserver;

@@ -31,14 +31,14 @@ pub(super) struct Store {
 
 struct State {
     machine: KeyValue,
-    applied: Index,
+    applied_index: Index,
     log: Option<Wal>,
 }
 
 impl fmt::Debug for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("State")
-            .field("applied", &self.applied)
+            .field("applied", &self.applied_index)
             .finish_non_exhaustive()
     }
 }
@@ -56,14 +56,14 @@ impl Store {
         wal::format(directory, identity)?;
         let sync_waiters = Arc::<SyncWaiters>::default();
         let completion = Notifier(Arc::clone(&sync_waiters));
-        let opened = Wal::open(directory, identity, wal::Options::default(), completion)?;
-        Ok(Self::new(Some(opened.wal), sync_waiters))
+        let opened_wal = Wal::open(directory, identity, wal::Options::default(), completion)?;
+        Ok(Self::new(Some(opened_wal.wal), sync_waiters))
     }
 
     fn new(log: Option<Wal>, sync_waiters: Arc<SyncWaiters>) -> Self {
         let state = State {
             machine: KeyValue::default(),
-            applied: Index::ZERO,
+            applied_index: Index::ZERO,
             log,
         };
         Self {
@@ -74,7 +74,7 @@ impl Store {
 
     /// The number of syncs that the log has reported.
     pub(super) fn syncs(&self) -> u64 {
-        lock(&self.sync_waiters.0).syncs
+        lock(&self.sync_waiters.0).sync_count
     }
 
     pub(super) async fn call(&self, body: &Bytes) -> Answer {
@@ -92,7 +92,7 @@ impl Store {
             let durable_rx = state
                 .log
                 .is_some()
-                .then(|| self.sync_waiters.wait_until_durable(state.applied));
+                .then(|| self.sync_waiters.wait_until_durable(state.applied_index));
             (result, durable_rx.flatten())
         };
         match durable_rx {
@@ -109,11 +109,11 @@ impl Store {
 impl State {
     fn execute(&mut self, body: &Bytes) -> Bytes {
         if self.machine.is_read(body) {
-            return self.machine.read(self.applied, body);
+            return self.machine.read(self.applied_index, body);
         }
-        self.applied = self.applied.next();
+        self.applied_index = self.applied_index.next();
         if let Some(log) = &mut self.log {
-            let lsn = Lsn(self.applied.0);
+            let lsn = Lsn(self.applied_index.0);
             let mut append = Append::new(GROUP, lsn);
             append.push(|bytes| bytes.extend_from_slice(body));
             append.forced = true;
@@ -122,7 +122,7 @@ impl State {
                 log.release(GROUP, lsn);
             }
         }
-        let result = self.machine.apply(self.applied, body);
+        let result = self.machine.apply(self.applied_index, body);
         self.machine.end_batch();
         result
     }
@@ -135,8 +135,8 @@ struct SyncWaiters(Mutex<WaiterQueue>);
 #[derive(Debug, Default)]
 struct WaiterQueue {
     durable_lsn: u64,
-    syncs: u64,
-    failed: bool,
+    sync_count: u64,
+    has_failed: bool,
     callers: VecDeque<(u64, oneshot::Sender<()>)>,
 }
 
@@ -148,7 +148,7 @@ impl SyncWaiters {
             return None;
         }
         let (sender, receiver) = oneshot::channel();
-        if !queue.failed {
+        if !queue.has_failed {
             queue.callers.push_back((index.0, sender));
         }
         Some(receiver)
@@ -161,7 +161,7 @@ impl Completion for Notifier {
     fn durable(&self, _group: GroupId, lsn: Lsn) {
         let mut queue = lock(&self.0.0);
         queue.durable_lsn = queue.durable_lsn.max(lsn.0);
-        queue.syncs += 1;
+        queue.sync_count += 1;
         let durable_count = queue.callers.partition_point(|(index, _)| *index <= lsn.0);
         let callers: Vec<_> = queue.callers.drain(..durable_count).collect();
         drop(queue);
@@ -173,7 +173,7 @@ impl Completion for Notifier {
 
     fn failed(&self, _failure: DiskFailure) {
         let mut queue = lock(&self.0.0);
-        queue.failed = true;
+        queue.has_failed = true;
         queue.callers.clear();
     }
 

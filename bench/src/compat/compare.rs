@@ -37,11 +37,11 @@ impl Difference {
     }
 
     fn to_change(&self) -> Change {
-        let name = self.what.split(',').next().unwrap_or_default();
+        let subject_name = self.what.split(',').next().unwrap_or_default();
         Change {
-            subject: match Baseline::named(name) {
+            subject: match Baseline::named(subject_name) {
                 Some(baseline) => Subject::Baseline(baseline),
-                None if name == "etcd" => Subject::ThirdParty,
+                None if subject_name == "etcd" => Subject::ThirdParty,
                 None => Subject::Algorithm,
             },
             medians: None,
@@ -99,10 +99,10 @@ impl Comparison {
     }
 
     /// See [`Diff::worse_by`].
-    pub fn worse_by(&self, share: f64) -> impl Iterator<Item = &Difference> {
+    pub fn worse_by(&self, loss_threshold: f64) -> impl Iterator<Item = &Difference> {
         self.differences
             .iter()
-            .filter(move |difference| difference.to_change().exceeds(share, Call::Worse))
+            .filter(move |difference| difference.to_change().exceeds(loss_threshold, Call::Worse))
     }
 
     /// The comparison as a table for a terminal.

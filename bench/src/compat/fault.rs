@@ -39,37 +39,37 @@ const SERVED_PREFIX: &str = "the nodes served again after ";
 const SERVED_SUFFIX: &str = " ms";
 
 /// A detail without the time until the nodes served again, and that time.
-fn split_served(detail: &str) -> Option<(Option<&str>, f64)> {
-    let (rest, ms) = detail
+fn split_served_time(detail: &str) -> Option<(Option<&str>, f64)> {
+    let (rest, served_ms) = detail
         .strip_suffix(SERVED_SUFFIX)?
         .rsplit_once(SERVED_PREFIX)?;
-    Some((rest.strip_suffix(SEPARATOR), ms.parse().ok()?))
+    Some((rest.strip_suffix(SEPARATOR), served_ms.parse().ok()?))
 }
 
-/// The reverse of [`split_served`].
-fn with_served(rest: Option<&str>, ms: f64) -> String {
+/// The reverse of [`split_served_time`].
+fn with_served_time(rest: Option<&str>, served_ms: f64) -> String {
     let rest = rest.map_or_else(String::new, |rest| format!("{rest}{SEPARATOR}"));
-    format!("{rest}{SERVED_PREFIX}{ms}{SERVED_SUFFIX}")
+    format!("{rest}{SERVED_PREFIX}{served_ms}{SERVED_SUFFIX}")
 }
 
 /// The planned time in a detail, and the text after it.
-fn split_planned(detail: &str) -> Option<(f64, Option<&str>)> {
-    let (first, rest) = match detail.split_once(SEPARATOR) {
-        Some((first, rest)) => (first, Some(rest)),
+fn split_planned_time(detail: &str) -> Option<(f64, Option<&str>)> {
+    let (planned_text, rest) = match detail.split_once(SEPARATOR) {
+        Some((planned_text, rest)) => (planned_text, Some(rest)),
         None => (detail, None),
     };
-    let seconds = first
+    let seconds = planned_text
         .strip_prefix(PLANNED_PREFIX)?
         .strip_suffix(PLANNED_SUFFIX)?;
     Some((seconds.parse().ok()?, rest))
 }
 
-/// The reverse of [`split_planned`].
-fn with_planned(seconds: f64, rest: Option<&str>) -> String {
-    let first = format!("{PLANNED_PREFIX}{seconds}{PLANNED_SUFFIX}");
+/// The reverse of [`split_planned_time`].
+fn with_planned_time(seconds: f64, rest: Option<&str>) -> String {
+    let planned_text = format!("{PLANNED_PREFIX}{seconds}{PLANNED_SUFFIX}");
     match rest {
-        None => first,
-        Some(rest) => format!("{first}{SEPARATOR}{rest}"),
+        None => planned_text,
+        Some(rest) => format!("{planned_text}{SEPARATOR}{rest}"),
     }
 }
 
@@ -91,7 +91,7 @@ impl FaultReport {
     pub fn planned_s(&self) -> Option<f64> {
         self.detail
             .as_deref()
-            .and_then(split_planned)
+            .and_then(split_planned_time)
             .map(|(planned_s, _)| planned_s)
     }
 
@@ -99,16 +99,16 @@ impl FaultReport {
     /// measured clients waited longer, for a node that did not respond.
     #[must_use]
     pub fn served_ms(&self) -> Option<f64> {
-        Some(split_served(self.detail.as_deref()?)?.1)
+        Some(split_served_time(self.detail.as_deref()?)?.1)
     }
 
     /// Sets [`served_ms`](Self::served_ms).
-    pub fn set_served_ms(&mut self, ms: f64) {
+    pub fn set_served_ms(&mut self, served_ms: f64) {
         let detail = self.detail.as_deref();
         let rest = detail
-            .and_then(split_served)
+            .and_then(split_served_time)
             .map_or(detail, |(rest, _)| rest);
-        self.detail = Some(with_served(rest, ms));
+        self.detail = Some(with_served_time(rest, served_ms));
     }
 
     /// Sets the scheduled time.
@@ -116,23 +116,23 @@ impl FaultReport {
         let rest = self
             .detail
             .as_deref()
-            .and_then(|detail| match split_planned(detail) {
+            .and_then(|detail| match split_planned_time(detail) {
                 Some((_, rest)) => rest,
                 None => Some(detail),
             });
-        self.detail = Some(with_planned(seconds, rest));
+        self.detail = Some(with_planned_time(seconds, rest));
     }
 }
 
 impl From<FaultReport> for model::FaultReport {
     fn from(old: FaultReport) -> Self {
         let detail = old.detail.as_deref();
-        let (detail, served_ms) = match detail.and_then(split_served) {
+        let (detail, served_ms) = match detail.and_then(split_served_time) {
             Some((rest, ms)) => (rest, Some(ms)),
             None => (detail, None),
         };
-        let (planned_s, detail) = match detail.and_then(split_planned) {
-            Some((planned, rest)) => (Some(planned), rest),
+        let (planned_s, detail) = match detail.and_then(split_planned_time) {
+            Some((planned_s, rest)) => (Some(planned_s), rest),
             None => (None, detail),
         };
         let mut new = Self {
@@ -166,8 +166,8 @@ impl From<model::FaultReport> for FaultReport {
         if let Some(seconds) = new.planned_s {
             old.set_planned_s(seconds);
         }
-        if let Some(ms) = new.served_ms {
-            old.set_served_ms(ms);
+        if let Some(served_ms) = new.served_ms {
+            old.set_served_ms(served_ms);
         }
         old
     }
@@ -179,11 +179,11 @@ mod tests {
 
     #[test]
     fn planned_time_is_serialized_separately_from_the_detail() {
-        let old = r#"{"kind":"kill","target":"leader","node":1,"at_s":3.7,"outage_ms":412.5}"#;
+        let old_json = r#"{"kind":"kill","target":"leader","node":1,"at_s":3.7,"outage_ms":412.5}"#;
         for detail in [None, Some("node 1 refused; twice")] {
-            let mut fault: FaultReport = serde_json::from_str(old).unwrap();
+            let mut fault: FaultReport = serde_json::from_str(old_json).unwrap();
             assert_eq!((fault.planned_s(), &fault.detail), (None, &None));
-            assert_eq!(serde_json::to_string(&fault).unwrap(), old);
+            assert_eq!(serde_json::to_string(&fault).unwrap(), old_json);
             fault.detail = detail.map(str::to_owned);
             fault.set_planned_s(9.0);
             fault.set_served_ms(1.0);
@@ -193,9 +193,9 @@ mod tests {
             assert_eq!(value["planned_s"], 3.25);
             assert_eq!(value["served_ms"], 78.5);
             assert_eq!(value["detail"].as_str(), detail);
-            let read: FaultReport = serde_json::from_value(value).unwrap();
-            assert_eq!(read, fault);
-            assert_eq!(read.planned_s(), Some(3.25));
+            let parsed_fault: FaultReport = serde_json::from_value(value).unwrap();
+            assert_eq!(parsed_fault, fault);
+            assert_eq!(parsed_fault.planned_s(), Some(3.25));
         }
     }
 }

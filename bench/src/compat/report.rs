@@ -120,10 +120,15 @@ impl Report {
     /// # Errors
     /// The same as there.
     #[inline]
-    pub fn join(&mut self, other: Self, number: u32, mixed: bool) -> Result<(), JoinError> {
-        let mut joined = self.to_model();
-        joined.join(other.into(), number, mixed)?;
-        *self = joined.into();
+    pub fn join(
+        &mut self,
+        other: Self,
+        report_number: u32,
+        allow_mixed: bool,
+    ) -> Result<(), JoinError> {
+        let mut joined_report = self.to_model();
+        joined_report.join(other.into(), report_number, allow_mixed)?;
+        *self = joined_report.into();
         Ok(())
     }
 }
@@ -170,8 +175,8 @@ impl Environment {
     /// See [`model::Environment::here`].
     #[must_use]
     #[inline]
-    pub fn here(root: &Path, busy: u32) -> Self {
-        model::Environment::here(root, busy).into()
+    pub fn here(root: &Path, busy_processes: u32) -> Self {
+        model::Environment::here(root, busy_processes).into()
     }
 
     /// See [`model::Environment::differences`].

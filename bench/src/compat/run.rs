@@ -322,8 +322,8 @@ impl Run {
     #[must_use]
     pub fn details(&self) -> Details {
         let mut entries = self.verdict.reasons.iter();
-        let stored = entries.find_map(|entry| entry.strip_prefix(DETAILS_PREFIX));
-        stored
+        let details_json = entries.find_map(|entry| entry.strip_prefix(DETAILS_PREFIX));
+        details_json
             .and_then(|json| serde_json::from_str(json).ok())
             .unwrap_or_default()
     }
@@ -443,8 +443,8 @@ impl Split {
     /// The inverse of [`at`](Self::at).
     fn parse_placement(placement: &str) -> (&str, Self) {
         let split = || {
-            let (location, last) = placement.rsplit_once(", ")?;
-            let (count, unit) = last.split_once(' ')?;
+            let (location, split_suffix) = placement.rsplit_once(", ")?;
+            let (count, unit) = split_suffix.split_once(' ')?;
             let count = count.parse().ok()?;
             match unit {
                 "groups" => Some((location, Self::Groups(count))),

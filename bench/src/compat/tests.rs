@@ -2,14 +2,14 @@ use super::json::*;
 use crate::report::{Split, model, table};
 use serde_json::json;
 
-fn sample() -> Run {
+fn sample_run() -> Run {
     let report: Report = serde_json::from_str(include_str!("../../testdata/report.json")).unwrap();
     report.runs[0].clone()
 }
 
 #[test]
 fn details_are_ordinary_fields_of_the_file() {
-    let mut run = sample();
+    let mut run = sample_run();
     assert_eq!(run.details(), Details::default());
     let reasons = run.verdict.reasons.clone();
     let mut details = Details::default();
@@ -42,10 +42,10 @@ fn details_are_ordinary_fields_of_the_file() {
 #[test]
 fn runs_with_other_options_or_locations_are_not_repetitions() {
     let is_repetition_after = |change: fn(&mut Details)| {
-        let (mut run, mut details) = (sample(), Details::default());
+        let (mut run, mut details) = (sample_run(), Details::default());
         change(&mut details);
         run.set_details(&details);
-        let runs = vec![sample().into(), run.into()];
+        let runs = vec![sample_run().into(), run.into()];
         let report = model::Report::new(String::new(), model::Environment::default(), runs);
         report.to_text().contains("in brackets")
     };
@@ -63,7 +63,7 @@ fn runs_with_other_options_or_locations_are_not_repetitions() {
 
 #[test]
 fn values_stored_in_strings_become_fields_and_convert_back() {
-    let mut old = sample();
+    let mut old = sample_run();
     old.placement = Split::Groups(8).at("same host, report 2");
     old.verdict.reasons = vec![
         "writes only: transfers".into(),
@@ -94,12 +94,12 @@ fn values_stored_in_strings_become_fields_and_convert_back() {
 
 #[test]
 fn released_comparison_fails_only_for_our_algorithms() {
-    for (algorithm, regressions) in [("raft", 1), ("echo", 0), ("etcd", 0)] {
+    for (algorithm, regression_count) in [("raft", 1), ("echo", 0), ("etcd", 0)] {
         let [first, second] = [10_000.0, 5_000.0].map(|throughput_ops| {
             let run = Run {
                 algorithm: algorithm.into(),
                 throughput_ops,
-                ..sample()
+                ..sample_run()
             };
             Report::from(model::Report::new(
                 String::new(),
@@ -108,14 +108,14 @@ fn released_comparison_fails_only_for_our_algorithms() {
             ))
         });
         let comparison = crate::report::compare::Comparison::new(&first, &second);
-        assert_eq!(comparison.worse_by(0.05).count(), regressions);
+        assert_eq!(comparison.worse_by(0.05).count(), regression_count);
         assert!(comparison.render().contains("worse"));
     }
 }
 
 #[test]
 fn conversion_preserves_the_load() {
-    assert_eq!(sample().to_model().load.version, 1);
+    assert_eq!(sample_run().to_model().load.version, 1);
     assert_eq!(
         Run::from(model::Run::default()).to_model().load,
         model::Load::current()
@@ -132,12 +132,12 @@ fn report_of_release_0_1_2_round_trips_without_loss() {
     assert_eq!(new.runs.last().unwrap().origin, Some(2));
     assert!(new.runs.iter().any(|run| run.writes_only));
     let file: serde_json::Value = serde_json::from_str(text).unwrap();
-    for written in [json!(old), json!(new)] {
-        assert_eq!(written["environment"], file["environment"]);
+    for rewritten_json in [json!(old), json!(new)] {
+        assert_eq!(rewritten_json["environment"], file["environment"]);
         for (index, run) in file["runs"].as_array().unwrap().iter().enumerate() {
             for (name, value) in run.as_object().unwrap() {
                 assert_eq!(
-                    written["runs"][index][name], *value,
+                    rewritten_json["runs"][index][name], *value,
                     "{name} of run {index}"
                 );
             }
@@ -149,12 +149,16 @@ fn report_of_release_0_1_2_round_trips_without_loss() {
 fn conversion_preserves_the_failure_of_checks_and_steps() {
     for failure in [model::Failure::Violated, model::Failure::Inconclusive] {
         let is_violated = failure == model::Failure::Violated;
-        let described = Some((failure, "a reason".to_owned()));
-        let check = CheckReport::from(model::CheckReport::new("atomic", 9, described.clone()));
+        let failure_and_reason = Some((failure, "a reason".to_owned()));
+        let check = CheckReport::from(model::CheckReport::new(
+            "atomic",
+            9,
+            failure_and_reason.clone(),
+        ));
         assert_eq!(check.is_broken(), is_violated);
         assert_eq!(model::CheckReport::from(check).failure, Some(failure));
         let run = model::Run::default();
-        let step = SearchStep::from(model::SearchStep::new(&run, 500.0, described));
+        let step = SearchStep::from(model::SearchStep::new(&run, 500.0, failure_and_reason));
         assert_eq!(step.is_measured(), is_violated);
         assert_eq!(model::SearchStep::from(step).failure, Some(failure));
     }

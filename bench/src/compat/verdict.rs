@@ -88,8 +88,8 @@ pub struct Evidence {
 impl Evidence {
     /// See [`RunEvidence::of`].
     #[must_use]
-    pub fn of(measured: &Measured, clients: u32, rate: Option<f64>) -> Self {
-        let new = RunEvidence::of(measured, clients, rate);
+    pub fn of(measured: &Measured, client_count: u32, rate: Option<f64>) -> Self {
+        let new = RunEvidence::of(measured, client_count, rate);
         Self {
             in_flight: new.in_flight,
             rate_times_latency: new.rate_times_latency,

@@ -27,14 +27,17 @@ const SYNC_TIME: Duration = Duration::from_micros(100);
 /// Longer than any election with default options.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// A participant that is blocked for this long stays blocked until the failure is repaired.
+#[doc(alias = "OBSERVATION_PERIOD")]
 pub const WATCHED: Duration = Duration::from_secs(60);
 
 /// The step at which the coordinator is killed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Step {
     /// Only the first participant has received the request to vote.
+    #[doc(alias = "OnePrepareReceived")]
     OneAsked,
     /// All have received it.
+    #[doc(alias = "AllPreparesReceived")]
     AllAsked,
     /// All have voted, and the coordinator has not received the votes.
     AllVoted,
@@ -45,8 +48,10 @@ pub enum Step {
     /// The coordinator has decided, and no participant knows the decision.
     Decided,
     /// Only the first participant has received the decision.
+    #[doc(alias = "OneDecisionReceived")]
     OneTold,
     /// All have received it.
+    #[doc(alias = "AllDecisionsReceived")]
     AllTold,
 }
 
@@ -102,8 +107,10 @@ pub struct Cell {
     pub ending: Ending,
     /// Time from the kill until the last participant that voted learned the outcome, at most
     /// [`WATCHED`].
+    #[doc(alias = "blocked_time")]
     pub blocked: Duration,
     /// The number of participants that still held locks after that time.
+    #[doc(alias = "lock_holder_count")]
     pub locks: usize,
 }
 
@@ -113,9 +120,11 @@ impl fmt::Display for Cell {
             Outcome::Commit => "commit",
             Outcome::Abort => "abort",
         };
-        let ms = self.blocked.as_secs_f64() * 1000.0;
+        let blocked_ms = self.blocked.as_secs_f64() * 1000.0;
         match &self.ending {
-            Ending::Ended(outcome) => write!(f, "{} after {ms:.1} ms", outcome_name(outcome)),
+            Ending::Ended(outcome) => {
+                write!(f, "{} after {blocked_ms:.1} ms", outcome_name(outcome))
+            }
             Ending::Blocked(outcome) => {
                 write!(
                     f,
@@ -135,6 +144,7 @@ pub struct Row {
     /// The step at which the coordinator was killed.
     pub step: Step,
     /// Whether the first participant is partitioned from the others at the same moment.
+    #[doc(alias = "is_partitioned")]
     pub partition: bool,
     /// In the order of [`PROTOCOLS`]. `None` if the protocol has no such step.
     pub cells: [Option<Cell>; 4],
@@ -150,7 +160,7 @@ pub const PROTOCOLS: [&str; 4] = [
 
 /// A protocol's cluster configuration and message names.
 struct ProtocolSetup<O> {
-    nodes: usize,
+    node_count: usize,
     options: O,
     prepare_message: &'static str,
     pre_commit_message: Option<&'static str>,
@@ -166,7 +176,7 @@ pub fn rows() -> Result<Vec<Row>, String> {
     for is_partitioned in [false, true] {
         for step in Step::ALL {
             let three_phase = |mode| ProtocolSetup {
-                nodes: 4,
+                node_count: 4,
                 options: threephase::Options {
                     mode,
                     coordinator: Some(NodeId(4)),
@@ -177,7 +187,7 @@ pub fn rows() -> Result<Vec<Row>, String> {
                 decision_message: "DoCommit",
             };
             let two_phase = ProtocolSetup {
-                nodes: 4,
+                node_count: 4,
                 options: twophase::Options {
                     coordinator: Some(NodeId(4)),
                     ..Default::default()
@@ -187,7 +197,7 @@ pub fn rows() -> Result<Vec<Row>, String> {
                 decision_message: "Decision",
             };
             let replicated = ProtocolSetup {
-                nodes: 6,
+                node_count: 6,
                 options: replicated::Options {
                     replicas: Some(3),
                     ..Default::default()
@@ -241,7 +251,7 @@ struct KillTrial<A: Algorithm> {
     /// When each participant voted yes, and when it received the outcome.
     voted_at: SortedMap<NodeId, Time>,
     outcomes: SortedMap<NodeId, (Time, Outcome)>,
-    diverged: bool,
+    has_diverged: bool,
     /// Messages sent of each kind before the transaction.
     sent_before: SortedMap<&'static str, u64>,
 }
@@ -259,7 +269,7 @@ where
         return Ok(None);
     }
     let laboratory = Laboratory {
-        nodes: setup.nodes,
+        nodes: setup.node_count,
         options: setup.options.clone(),
         delay: MESSAGE_DELAY,
         sync: SYNC_TIME,
@@ -274,7 +284,7 @@ where
         coordinator,
         voted_at: SortedMap::new(),
         outcomes: SortedMap::new(),
-        diverged: false,
+        has_diverged: false,
         sent_before: SortedMap::new(),
     };
     trial.warm_up(setup)?;
@@ -285,8 +295,8 @@ where
         trial.set_partitioned(true);
     }
     trial.run_until(killed_at + WATCHED)?;
-    let lock_holders = trial.in_doubt_count();
-    let blocked_time = match lock_holders {
+    let lock_holder_count = trial.in_doubt_count();
+    let blocked_time = match lock_holder_count {
         0 => {
             let last_outcome_at = trial.outcomes.values().map(|(time, _)| *time).max();
             last_outcome_at.unwrap_or(killed_at).since(killed_at)
@@ -298,11 +308,11 @@ where
     trial.set_coordinator_links_cut(false, &PARTICIPANTS);
     trial.restart_coordinator()?;
     trial.run_until(killed_at + WATCHED * 2)?;
-    let ending = trial.final_state(lock_holders)?;
+    let ending = trial.final_state(lock_holder_count)?;
     Ok(Some(Cell {
         ending,
         blocked: blocked_time,
-        locks: lock_holders,
+        locks: lock_holder_count,
     }))
 }
 
@@ -319,15 +329,19 @@ where
         self.begin(Token(1))?;
         self.run_until(self.world.now() + SETTLE_TIME)?;
         (self.voted_at, self.outcomes) = Default::default();
-        let kinds = [
+        let message_kinds = [
             Some(setup.prepare_message),
             Some("Vote"),
             setup.pre_commit_message,
             Some("Attempted"),
             Some(setup.decision_message),
         ];
-        let sent = |kind: &'static str| (kind, self.world.sent_of(kind));
-        self.sent_before = kinds.into_iter().flatten().map(sent).collect();
+        let kind_and_sent_count = |kind: &'static str| (kind, self.world.sent_of(kind));
+        self.sent_before = message_kinds
+            .into_iter()
+            .flatten()
+            .map(kind_and_sent_count)
+            .collect();
         Ok(())
     }
 
@@ -382,9 +396,9 @@ where
 
     /// Partitions the first participant from all other nodes, or reconnects it.
     fn set_partitioned(&mut self, is_partitioned: bool) {
-        let first = PARTICIPANTS[0];
+        let first_participant = PARTICIPANTS[0];
         for node in (2..=6).map(NodeId) {
-            for (from, to) in [(first, node), (node, first)] {
+            for (from, to) in [(first_participant, node), (node, first_participant)] {
                 match is_partitioned {
                     true => self.world.cut(from, to),
                     false => self.world.mend(from, to),
@@ -405,7 +419,7 @@ where
     ) -> Result<(), String> {
         match result {
             Err(violation) if violation.property == "ac1_agreement" => {
-                self.diverged = true;
+                self.has_diverged = true;
                 Ok(())
             }
             result => result.map_err(|violation| violation.to_string()),
@@ -458,26 +472,26 @@ where
 
     fn step(&mut self) -> Result<bool, String> {
         let step_result = self.world.step();
-        let idle = matches!(step_result, Ok(WorldStep::Idle));
+        let is_idle = matches!(step_result, Ok(WorldStep::Idle));
         self.record_divergence(step_result.map(drop))?;
         self.run_participants()?;
-        Ok(!idle && !self.diverged)
+        Ok(!is_idle && !self.has_diverged)
     }
 
     /// Runs until `count` messages of a kind have been sent.
     fn run_until_sent(&mut self, kind: &str, count: u64) -> Result<(), String> {
-        let end = self.world.now() + WATCHED;
+        let deadline = self.world.now() + WATCHED;
         let count = count + self.sent_before.get(kind).copied().unwrap_or_default();
         while self.world.sent_of(kind) < count {
-            if self.world.now() > end || !self.step()? {
+            if self.world.now() > deadline || !self.step()? {
                 return Err(format!("{}: {count} {kind} were never sent", A::NAME));
             }
         }
         Ok(())
     }
 
-    fn run_until(&mut self, end: Time) -> Result<(), String> {
-        while self.world.next().is_some_and(|next| next <= end) && self.step()? {}
+    fn run_until(&mut self, deadline: Time) -> Result<(), String> {
+        while self.world.next().is_some_and(|next| next <= deadline) && self.step()? {}
         Ok(())
     }
 
@@ -490,12 +504,12 @@ where
         in_doubt.count()
     }
 
-    fn final_state(&self, lock_holders: usize) -> Result<Ending, String> {
+    fn final_state(&self, lock_holder_count: usize) -> Result<Ending, String> {
         let mut outcomes = self.outcomes.values().map(|(_, outcome)| *outcome);
         let Some(first_outcome) = outcomes.next() else {
             return Err(format!("{}: no node learned an outcome", A::NAME));
         };
-        if self.diverged || outcomes.any(|outcome| outcome != first_outcome) {
+        if self.has_diverged || outcomes.any(|outcome| outcome != first_outcome) {
             return Ok(Ending::Diverged);
         }
         if self.in_doubt_count() > 0 {
@@ -504,7 +518,7 @@ where
                 A::NAME
             ));
         }
-        Ok(match lock_holders {
+        Ok(match lock_holder_count {
             0 => Ending::Ended(first_outcome),
             _ => Ending::Blocked(first_outcome),
         })

@@ -23,32 +23,33 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes per command.
 const PAYLOAD_BYTES: usize = 64;
 
-/// The largest number of `nodes` nodes that may be down while a new write, or a transaction over
+/// The largest number of `node_count` nodes that may be down while a new write, or a transaction over
 /// all nodes, still commits.
 ///
 /// # Errors
 /// If the options are invalid, an invariant is violated, or even the full cluster does not commit.
-pub fn survived<A: Algorithm>(nodes: u16, options: &A::Options) -> Result<u16, String> {
-    if !commits_after_crashes::<A>(nodes, 0, options)? {
+#[doc(alias = "tolerated_crash_count")]
+pub fn survived<A: Algorithm>(node_count: u16, options: &A::Options) -> Result<u16, String> {
+    if !commits_after_crashes::<A>(node_count, 0, options)? {
         return Err(format!("{} commits nothing at all", A::NAME));
     }
-    for crash_count in 1..=nodes {
-        if !commits_after_crashes::<A>(nodes, crash_count, options)? {
+    for crash_count in 1..=node_count {
+        if !commits_after_crashes::<A>(node_count, crash_count, options)? {
             return Ok(crash_count - 1);
         }
     }
-    Ok(nodes)
+    Ok(node_count)
 }
 
 fn commits_after_crashes<A: Algorithm>(
-    nodes: u16,
+    node_count: u16,
     crash_count: u16,
     options: &A::Options,
 ) -> Result<bool, String> {
-    let mut cluster = Cluster::<A>::start_stable(nodes, options)?;
+    let mut cluster = Cluster::<A>::start_stable(node_count, options)?;
     cluster.crash(crash_count);
     cluster.run_for(SETTLE_TIME)?;
-    let mut client = Client::new(A::CONTRACT, 0, nodes, PAYLOAD_BYTES);
+    let mut client = Client::new(A::CONTRACT, 0, node_count, PAYLOAD_BYTES);
     // The first call opens a session, if the contract has sessions.
     cluster.call_until_final(&mut client)?;
     client.advance();
@@ -58,21 +59,21 @@ fn commits_after_crashes<A: Algorithm>(
 
 struct Cluster<A: Algorithm> {
     world: World<A>,
-    nodes: u16,
+    node_count: u16,
     calls_sent: u64,
 }
 
 impl<A: Algorithm> Cluster<A> {
-    fn start_stable(nodes: u16, options: &A::Options) -> Result<Self, String> {
-        let members = Members::new((1..=nodes).map(NodeId)).map_err(|e| e.to_string())?;
+    fn start_stable(node_count: u16, options: &A::Options) -> Result<Self, String> {
+        let members = Members::new((1..=node_count).map(NodeId)).map_err(|e| e.to_string())?;
         let config = WorldConfig::constant(MESSAGE_DELAY, Duration::ZERO);
         let mut world = World::new(1, members, options.clone(), config)?;
-        for node_index in 0..usize::from(nodes) {
+        for node_index in 0..usize::from(node_count) {
             world.start(node_index).map_err(|e| e.to_string())?;
         }
         let mut cluster = Self {
             world,
-            nodes,
+            node_count,
             calls_sent: 0,
         };
         cluster.run_for(SETTLE_TIME)?;
@@ -81,12 +82,16 @@ impl<A: Algorithm> Cluster<A> {
 
     /// Crashes `crash_count` nodes: the leader or coordinator first, then the others in ID order.
     fn crash(&mut self, crash_count: u16) {
-        let leader = (1..=self.nodes)
+        let leader = (1..=self.node_count)
             .filter_map(|node| self.world.protocol(NodeId(node)).and_then(A::leader))
             .next();
-        let others = (1..=self.nodes).map(NodeId);
-        let others = others.filter(|node| Some(*node) != leader);
-        for node in leader.into_iter().chain(others).take(crash_count.into()) {
+        let other_nodes = (1..=self.node_count).map(NodeId);
+        let other_nodes = other_nodes.filter(|node| Some(*node) != leader);
+        for node in leader
+            .into_iter()
+            .chain(other_nodes)
+            .take(crash_count.into())
+        {
             self.world.crash(index_of(node), None);
         }
     }
@@ -94,8 +99,8 @@ impl<A: Algorithm> Cluster<A> {
     /// Calls, retrying while that may help. Returns the final response, or `None` if there is none
     /// within [`COMMIT_TIMEOUT`].
     fn call_until_final(&mut self, client: &mut Client) -> Result<Option<Answer>, String> {
-        let end = self.world.now() + COMMIT_TIMEOUT;
-        while self.world.now() < end {
+        let deadline = self.world.now() + COMMIT_TIMEOUT;
+        while self.world.now() < deadline {
             match self.call(client)? {
                 Some(Answer::Refused(refusal)) if client.retries(refusal) => {
                     self.run_for(RETRY_DELAY)?
@@ -120,11 +125,11 @@ impl<A: Algorithm> Cluster<A> {
             sequence: client.sequence(),
             body: client.body(),
         };
-        let accepted = self.world.call(index_of(client.home()), call);
-        if !accepted.map_err(|e| e.to_string())? {
+        let call_result = self.world.call(index_of(client.home()), call);
+        if !call_result.map_err(|e| e.to_string())? {
             return Ok(None);
         }
-        let end = self.world.now() + CALL_TIMEOUT;
+        let deadline = self.world.now() + CALL_TIMEOUT;
         loop {
             let responses = self.world.take_answers();
             if let Some((.., response)) =
@@ -132,7 +137,7 @@ impl<A: Algorithm> Cluster<A> {
             {
                 return Ok(Some(response));
             }
-            if self.world.next().is_none_or(|next| next > end) {
+            if self.world.next().is_none_or(|next| next > deadline) {
                 return Ok(None);
             }
             self.world.step().map_err(|e| e.to_string())?;
@@ -140,10 +145,10 @@ impl<A: Algorithm> Cluster<A> {
     }
 
     fn run_for(&mut self, duration: Duration) -> Result<(), String> {
-        let end = self.world.now() + duration;
+        let deadline = self.world.now() + duration;
         // Time has to pass even if no event is due.
-        self.world.call_at(end, 0);
-        while self.world.next().is_some_and(|next| next <= end) {
+        self.world.call_at(deadline, 0);
+        while self.world.next().is_some_and(|next| next <= deadline) {
             self.world.step().map_err(|e| e.to_string())?;
         }
         Ok(())

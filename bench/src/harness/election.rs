@@ -13,16 +13,21 @@ use std::{ops::RangeInclusive, time::Duration};
 #[derive(Clone, PartialEq, Debug)]
 pub struct Election {
     /// The number of members, including those that are down.
+    #[doc(alias = "server_count")]
     pub servers: u16,
     /// How many are down from the start, not counting the leader that will crash.
+    #[doc(alias = "down_count")]
     pub down: u16,
     /// How many survivors lack the last entry, and so cannot be elected.
+    #[doc(alias = "ineligible_count")]
     pub ineligible: u16,
     /// The election timeout range. The heartbeat interval is half its minimum.
+    #[doc(alias = "election_timeout")]
     pub timeout: RangeInclusive<Duration>,
     /// One-way delay, uniform.
     pub delay: RangeInclusive<Duration>,
     /// Duration of a disk write.
+    #[doc(alias = "sync_latency")]
     pub sync: Duration,
     /// A cluster without a leader for this long counts as never electing one.
     pub cutoff: Duration,
@@ -38,6 +43,7 @@ impl Election {
     /// cannot be elected. Network and disk are fitted to the published measurements: 2.2 ms ±20 %
     /// one way, and 8 ms per write.
     #[must_use]
+    #[doc(alias = "from_raft_paper")]
     pub fn published(timeout: RangeInclusive<Duration>) -> Self {
         Self {
             servers: 5,
@@ -63,9 +69,9 @@ impl Election {
         let crash_at = last_heartbeat_at + rng.span(Duration::ZERO..=self.heartbeat_interval());
         run_until_time(&mut world, crash_at)?;
         world.crash(index_of(leader), Some(Keep::All));
-        let end = crash_at + self.cutoff;
+        let deadline = crash_at + self.cutoff;
         run_until(&mut world, |world| {
-            self.agreed_leader(world, Some(leader)).is_some() || world.now() > end
+            self.agreed_leader(world, Some(leader)).is_some() || world.now() > deadline
         })?;
         let has_new_leader = self.agreed_leader(&world, Some(leader)).is_some();
         Ok(has_new_leader.then(|| world.now().since(crash_at)))
@@ -101,15 +107,20 @@ impl Election {
         (1..=self.servers - self.down).map(NodeId)
     }
 
-    /// The leader that all running nodes follow, if there is exactly one and it is not `excluded`.
-    fn agreed_leader(&self, world: &World<Raft>, excluded: Option<NodeId>) -> Option<NodeId> {
+    /// The leader that all running nodes follow, if there is exactly one and it is not `excluded_leader`.
+    fn agreed_leader(
+        &self,
+        world: &World<Raft>,
+        excluded_leader: Option<NodeId>,
+    ) -> Option<NodeId> {
         let mut known_leaders = self
             .live_nodes()
             .filter_map(|node| world.protocol(node))
             .map(Raft::leader);
-        let first = known_leaders.next()??;
-        (Some(first) != excluded && known_leaders.all(|leader| leader == Some(first)))
-            .then_some(first)
+        let first_leader = known_leaders.next()??;
+        (Some(first_leader) != excluded_leader
+            && known_leaders.all(|leader| leader == Some(first_leader)))
+        .then_some(first_leader)
     }
 
     /// Starts the cluster and waits for its first leader. One node gets a head start, so it usually
@@ -184,9 +195,9 @@ fn run_until(
     world: &mut World<Raft>,
     is_done: impl Fn(&World<Raft>) -> bool,
 ) -> Result<(), String> {
-    let end = world.now() + EVENT_TIMEOUT;
+    let deadline = world.now() + EVENT_TIMEOUT;
     while !is_done(world) {
-        if world.next().is_none_or(|next| next > end) {
+        if world.next().is_none_or(|next| next > deadline) {
             return Err(format!(
                 "nothing happens within {EVENT_TIMEOUT:?} of virtual time"
             ));
@@ -201,11 +212,11 @@ fn run_until(
 ///
 /// # Errors
 /// If the options are invalid, or an invariant is violated.
-pub fn cost(servers: u16, pre_vote: bool) -> Result<(u64, u64), String> {
+pub fn cost(server_count: u16, pre_vote: bool) -> Result<(u64, u64), String> {
     let delay = Duration::from_millis(1);
     let min_timeout = Duration::from_secs(1);
     let election = Election {
-        servers,
+        servers: server_count,
         down: 0,
         ineligible: 0,
         timeout: min_timeout..=min_timeout,
@@ -221,28 +232,34 @@ pub fn cost(servers: u16, pre_vote: bool) -> Result<(u64, u64), String> {
     }
     run_until(&mut world, |world| world.sent_of("RequestVote") > 0)?;
     let started_at = world.now();
-    let first = NodeId(1);
+    let candidate = NodeId(1);
     run_until(&mut world, |world| {
-        world.protocol(first).and_then(Raft::leader) == Some(first)
+        world.protocol(candidate).and_then(Raft::leader) == Some(candidate)
     })?;
     let delays = world.now().since(started_at).as_nanos() / delay.as_nanos();
     let messages = world.sent_of("RequestVote") + world.sent_of("Vote");
     Ok((delays as u64, messages))
 }
 
-/// Whether a cluster's first election ends without a leader. `alive` of `servers` start
+/// Whether a cluster's first election ends without a leader. `alive_count` of `server_count` start
 /// simultaneously, with free disks. `delay_fraction` is the one-way delay as a fraction of the width of the
 /// timeout range.
 ///
 /// # Errors
 /// If the options are invalid, or an invariant is violated.
-pub fn splits(servers: u16, alive: u16, delay_fraction: f64, seed: u64) -> Result<bool, String> {
+#[doc(alias = "has_split_vote")]
+pub fn splits(
+    server_count: u16,
+    alive_count: u16,
+    delay_fraction: f64,
+    seed: u64,
+) -> Result<bool, String> {
     let timeout_spread = Duration::from_millis(100);
     let min_timeout = Duration::from_secs(1);
     let delay = timeout_spread.mul_f64(delay_fraction);
     let election = Election {
-        servers,
-        down: servers - alive,
+        servers: server_count,
+        down: server_count - alive_count,
         ineligible: 0,
         timeout: min_timeout..=min_timeout + timeout_spread,
         delay: delay..=delay,
@@ -256,7 +273,7 @@ pub fn splits(servers: u16, alive: u16, delay_fraction: f64, seed: u64) -> Resul
     // A winner announces itself one delay later, and no node campaigns again before that.
     let deadline = Time::ZERO + min_timeout + timeout_spread + delay * 3;
     run_until_time(&mut world, deadline)?;
-    let elected = world.take_told().into_iter().any(|(_, event)| {
+    let has_elected_leader = world.take_told().into_iter().any(|(_, event)| {
         matches!(
             event,
             Event::LeaderChanged {
@@ -265,22 +282,22 @@ pub fn splits(servers: u16, alive: u16, delay_fraction: f64, seed: u64) -> Resul
             }
         )
     });
-    Ok(!elected)
+    Ok(!has_elected_leader)
 }
 
 /// The probability of a split vote: k of the other nodes become candidates within one delay of the
 /// first, for enough k [Ongaro14 §9.2].
 #[must_use]
-pub fn split_probability(servers: u16, alive: u16, delay_fraction: f64) -> f64 {
-    let candidates = alive - servers / 2 + 1;
-    (candidates - 1..=alive)
+pub fn split_probability(server_count: u16, alive_count: u16, delay_fraction: f64) -> f64 {
+    let candidate_count = alive_count - server_count / 2 + 1;
+    (candidate_count - 1..=alive_count)
         .map(|k| {
             let combinations = (0..k).fold(1.0, |combinations, i| {
-                combinations * f64::from(alive - i) / f64::from(i + 1)
+                combinations * f64::from(alive_count - i) / f64::from(i + 1)
             });
             combinations
                 * delay_fraction.powi(k.into())
-                * (1.0 - delay_fraction).powi((alive - k).into())
+                * (1.0 - delay_fraction).powi((alive_count - k).into())
         })
         .sum()
 }
@@ -305,23 +322,23 @@ mod tests {
 
     #[test]
     fn the_formula_gives_the_published_figures() {
-        for (servers, alive, delay_fraction, published) in
+        for (server_count, alive_count, delay_fraction, published_probability) in
             [(5, 4, 0.1, 0.0523), (5, 4, 0.2, 0.1808), (9, 5, 0.1, 0.41)]
         {
-            let computed = split_probability(servers, alive, delay_fraction);
+            let computed_probability = split_probability(server_count, alive_count, delay_fraction);
             assert!(
-                (computed - published).abs() < 5e-4,
-                "{computed} {published}"
+                (computed_probability - published_probability).abs() < 5e-4,
+                "{computed_probability} {published_probability}"
             );
         }
     }
 
     #[test]
     fn an_uncontested_election_takes_one_round_trip_or_two_with_pre_vote() {
-        for servers in [3, 5, 7] {
-            let others = u64::from(servers) - 1;
-            assert_eq!(cost(servers, false).unwrap(), (2, 2 * others));
-            assert_eq!(cost(servers, true).unwrap(), (4, 4 * others));
+        for server_count in [3, 5, 7] {
+            let peer_count = u64::from(server_count) - 1;
+            assert_eq!(cost(server_count, false).unwrap(), (2, 2 * peer_count));
+            assert_eq!(cost(server_count, true).unwrap(), (4, 4 * peer_count));
         }
     }
 

@@ -66,16 +66,17 @@ struct World<A: Algorithm, L> {
 }
 
 impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
-    /// Starts nodes 1 to `nodes` and waits until they accept commands.
+    /// Starts nodes 1 to `node_count` and waits until they accept commands.
     ///
     /// # Errors
     /// A message, if the options are invalid for these members.
     ///
     /// # Panics
     /// If the cluster gets stuck, which is a protocol bug.
-    pub fn new(nodes: u16, options: &A::Options) -> Result<Self, String> {
-        let members = Members::new((1..=nodes).map(NodeId)).map_err(|error| error.to_string())?;
-        let start = |id| {
+    pub fn new(node_count: u16, options: &A::Options) -> Result<Self, String> {
+        let members =
+            Members::new((1..=node_count).map(NodeId)).map_err(|error| error.to_string())?;
+        let start_node = |id| {
             let config = A::config(options, &members, id)?;
             let protocol = A::recover(config, Boot(1), []).map_err(|error| error.to_string())?;
             Ok::<_, String>(Node {
@@ -88,14 +89,14 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
             })
         };
         let mut cluster = Self {
-            nodes: members.iter().map(start).collect::<Result<_, _>>()?,
+            nodes: members.iter().map(start_node).collect::<Result<_, _>>()?,
             world: World {
                 inboxes: members
                     .iter()
                     .map(|_| Inbox::with_inputs(vec![Input::Start]))
                     .collect(),
                 decided_counts: vec![0; members.count()],
-                load: L::new(nodes),
+                load: L::new(node_count),
             },
             spare_inbox: Inbox::with_inputs(Vec::new()),
             now: Time::ZERO,
@@ -116,7 +117,7 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
             load,
             decided_counts,
         } = &mut self.world;
-        let target_decided = decided_counts[0] + count as u64;
+        let target_decided_count = decided_counts[0] + count as u64;
         load.propose(count, &mut |node, request| {
             hot_vec::push(
                 &mut inboxes[index_of(node)].other_inputs,
@@ -127,7 +128,7 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
             world
                 .decided_counts
                 .iter()
-                .all(|count| *count == target_decided)
+                .all(|count| *count == target_decided_count)
         });
     }
 

@@ -53,12 +53,12 @@ pub struct InProcess<A: Runnable> {
     nodes: Vec<Running<A>>,
     clients: Vec<Client>,
     // Dropped after the nodes, whose tasks run on it.
-    tokio: Runtime,
+    main_runtime: Runtime,
     _second_runtime: Option<Runtime>,
 }
 
 impl<A: Runnable> InProcess<A> {
-    /// Starts nodes 1 to `nodes` and opens the sessions of `clients` clients. The first node and all clients
+    /// Starts nodes 1 to `node_count` and opens the sessions of `client_count` clients. The first node and all clients
     /// run on the caller's thread, the other nodes on a second one. If the protocol has a leader, it is the
     /// first node.
     ///
@@ -67,14 +67,22 @@ impl<A: Runnable> InProcess<A> {
     ///
     /// # Errors
     /// If the threads cannot be started, or the options are invalid.
-    pub fn new(nodes: u16, clients: u32, options: &A::Options) -> Result<Self, InProcessError> {
-        let threads = match clients {
+    pub fn new(
+        node_count: u16,
+        client_count: u32,
+        options: &A::Options,
+    ) -> Result<Self, InProcessError> {
+        let threads = match client_count {
             0 | 1 => Threads::One,
             _ => Threads::Two,
         };
-        Self::with_service(nodes, clients, threads, options, |members, node, boot| {
-            Box::new(A::service(options, members, node, boot))
-        })
+        Self::with_service(
+            node_count,
+            client_count,
+            threads,
+            options,
+            |members, node, boot| Box::new(A::service(options, members, node, boot)),
+        )
     }
 
     /// Like [`new`](Self::new), with these threads and a custom service, which receives the same
@@ -83,13 +91,13 @@ impl<A: Runnable> InProcess<A> {
     /// # Errors
     /// As [`new`](Self::new).
     pub fn with_service(
-        nodes: u16,
-        clients: u32,
+        node_count: u16,
+        client_count: u32,
         threads: Threads,
         options: &A::Options,
-        service: impl Fn(&Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
+        new_service: impl Fn(&Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
     ) -> Result<Self, InProcessError> {
-        let tokio = Builder::new_current_thread().enable_time().build()?;
+        let main_runtime = Builder::new_current_thread().enable_time().build()?;
         let second_runtime = (threads == Threads::Two)
             .then(|| {
                 let mut builder = Builder::new_multi_thread();
@@ -100,19 +108,19 @@ impl<A: Runnable> InProcess<A> {
         if second_runtime.is_none() {
             driver_options.idle_poll = Duration::ZERO;
         }
-        let start = |parts: NodeParts<A, _>| {
+        let start_node = |parts: NodeParts<A, _>| {
             let follower_runtime = second_runtime.as_ref().filter(|_| parts.node != FIRST_NODE);
-            let _guard = follower_runtime.unwrap_or(&tokio).enter();
-            let service = service(&parts.members, parts.node, parts.boot);
+            let _guard = follower_runtime.unwrap_or(&main_runtime).enter();
+            let service = new_service(&parts.members, parts.node, parts.boot);
             runtime::start_on(parts, service, None, &Default::default())
         };
-        let parts = runtime::parts::<A>(nodes, options, &driver_options);
-        let running_nodes: Result<_, _> = parts.into_iter().map(start).collect();
-        let client = |number| Client::new(A::CONTRACT, number, nodes, PAYLOAD_BYTES);
+        let parts = runtime::parts::<A>(node_count, options, &driver_options);
+        let running_nodes: Result<_, _> = parts.into_iter().map(start_node).collect();
+        let new_client = |number| Client::new(A::CONTRACT, number, node_count, PAYLOAD_BYTES);
         let mut cluster = Self {
             nodes: running_nodes?,
-            clients: (0..clients).map(client).collect(),
-            tokio,
+            clients: (0..client_count).map(new_client).collect(),
+            main_runtime,
             _second_runtime: second_runtime,
         };
         cluster.run_clients(|handles, mut client| async move {
@@ -133,28 +141,28 @@ impl<A: Runnable> InProcess<A> {
             let handle = self.nodes[leader_index].handle();
             // The request is rejected if leadership has moved meanwhile; the next iteration asks
             // the new leader.
-            self.tokio
+            self.main_runtime
                 .block_on(handle.manage(Manage::Transfer(Some(FIRST_NODE))));
             self.run(1);
         }
     }
 
-    /// Has all clients concurrently perform `operations` sequential operations each. Returns the
+    /// Has all clients concurrently perform `operations_per_client` sequential operations each. Returns the
     /// elapsed time.
     ///
     /// # Panics
     /// If an operation fails, which without faults is a bug.
-    pub fn run(&mut self, operations: u64) -> Duration {
-        self.run_operations(operations, Client::body, false)
+    pub fn run(&mut self, operations_per_client: u64) -> Duration {
+        self.run_operations(operations_per_client, Client::body, false)
     }
 
     /// As [`run`](Self::run), with linearizable reads of the keys that `run` has written.
     ///
     /// # Panics
     /// When a read fails, and for atomic commit, which has no reads.
-    pub fn read(&mut self, operations: u64) -> Duration {
+    pub fn read(&mut self, operations_per_client: u64) -> Duration {
         assert_ne!(A::CONTRACT, Contract::AtomicCommit, "transfers only write");
-        self.run_operations(operations, Client::read_body, false)
+        self.run_operations(operations_per_client, Client::read_body, false)
     }
 
     /// As [`run`](Self::run), but all clients write the same key or accounts. An operation that loses
@@ -162,24 +170,24 @@ impl<A: Runnable> InProcess<A> {
     ///
     /// # Panics
     /// When a node rejects an operation for another reason.
-    pub fn contend(&mut self, operations: u64) -> Duration {
-        self.run_operations(operations, Client::contended_body, true)
+    pub fn contend(&mut self, operations_per_client: u64) -> Duration {
+        self.run_operations(operations_per_client, Client::contended_body, true)
     }
 
     fn run_operations(
         &mut self,
-        operations: u64,
+        operations_per_client: u64,
         encode_body: BodyEncoder,
         has_conflicts: bool,
     ) -> Duration {
         self.run_clients(move |handles, mut client| async move {
-            let mut completed = 0;
-            while completed < operations {
+            let mut completed_count = 0;
+            while completed_count < operations_per_client {
                 client.advance();
                 let response =
                     call_until_final(&handles, &mut client, A::CONTRACT, encode_body).await;
                 match client.outcome(&response) {
-                    Outcome::Done => completed += 1,
+                    Outcome::Done => completed_count += 1,
                     Outcome::Aborted | Outcome::Unknown if has_conflicts => {}
                     _ => panic!("{response:?} though nothing failed"),
                 }
@@ -188,9 +196,9 @@ impl<A: Runnable> InProcess<A> {
         })
     }
 
-    /// Runs `work` for all clients concurrently. Returns the time from the first start to the last
+    /// Runs `run_client` for all clients concurrently. Returns the time from the first start to the last
     /// finish.
-    fn run_clients<F, W>(&mut self, work: W) -> Duration
+    fn run_clients<F, W>(&mut self, run_client: W) -> Duration
     where
         W: Fn(Arc<[Handle]>, Client) -> F,
         F: Future<Output = Client> + Send + 'static,
@@ -200,16 +208,16 @@ impl<A: Runnable> InProcess<A> {
             .iter()
             .map(|node| node.handle().clone())
             .collect();
-        let jobs: Vec<F> = self
+        let client_futures: Vec<F> = self
             .clients
             .drain(..)
-            .map(|client| work(Arc::clone(&handles), client))
+            .map(|client| run_client(Arc::clone(&handles), client))
             .collect();
-        let (elapsed, clients) = self.tokio.block_on(async {
+        let (elapsed, clients) = self.main_runtime.block_on(async {
             let start = Instant::now();
             let mut tasks = JoinSet::new();
-            for job in jobs {
-                tasks.spawn(job);
+            for client_future in client_futures {
+                tasks.spawn(client_future);
             }
             let clients = tasks.join_all().await;
             (start.elapsed(), clients)

@@ -13,8 +13,8 @@ const PAYLOAD_BYTES: usize = 64;
 
 /// An application that proposes commands and counts the decisions at every node.
 pub trait Load<P: Protocol> {
-    /// The application of a cluster of nodes 1 to `nodes`.
-    fn new(nodes: u16) -> Self;
+    /// The application of a cluster of nodes 1 to `node_count`.
+    fn new(node_count: u16) -> Self;
 
     /// Whether the cluster accepts commands.
     fn is_ready(&self) -> bool {
@@ -25,10 +25,12 @@ pub trait Load<P: Protocol> {
     fn propose(&mut self, count: usize, submit: &mut impl FnMut(NodeId, P::Request));
 
     /// Whether an event is the response that a command's proposer waits for.
+    #[doc(alias = "is_response")]
     fn is_answer(event: &P::Event) -> bool;
 
     /// Handles an event that `node` reports; `submit` sends requests to the same node. Returns how
     /// many commands this event decides there.
+    #[doc(alias = "on_event")]
     fn told(&mut self, node: NodeId, event: P::Event, submit: &mut impl FnMut(P::Request)) -> u64;
 }
 
@@ -45,7 +47,7 @@ impl<P> Load<P> for RegisterLoad
 where
     P: Protocol<Request = register::Request, Event = register::Event>,
 {
-    fn new(_nodes: u16) -> Self {
+    fn new(_node_count: u16) -> Self {
         Self {
             keys: Vec::new(),
             payload: [7; PAYLOAD_BYTES],
@@ -55,9 +57,9 @@ where
 
     fn propose(&mut self, count: usize, submit: &mut impl FnMut(NodeId, P::Request)) {
         while self.keys.len() < count {
-            let number = self.keys.len() as u64;
+            let key_number = self.keys.len() as u64;
             self.keys
-                .push((crate::app::kv::key(number), register::Version::ZERO));
+                .push((crate::app::kv::key(key_number), register::Version::ZERO));
         }
         for (key, version) in &mut self.keys[..count] {
             *version = version.next();
@@ -112,9 +114,9 @@ struct LogNode {
 }
 
 /// Counts the load's commands in a run. Visits each command, as applying would.
-fn count_commands(run: &Run) -> u64 {
-    match run.kind() {
-        EntryKind::Command => run
+fn count_commands(entries: &Run) -> u64 {
+    match entries.kind() {
+        EntryKind::Command => entries
             .iter()
             .filter(|command| command.len() == PAYLOAD_BYTES)
             .count() as u64,
@@ -153,10 +155,10 @@ impl<P> Load<P> for LogLoad
 where
     P: Protocol<Request = replicated_log::Request, Event = replicated_log::Event>,
 {
-    fn new(nodes: u16) -> Self {
+    fn new(node_count: u16) -> Self {
         Self {
             leader: None,
-            nodes: (0..nodes).map(|_| LogNode::default()).collect(),
+            nodes: (0..node_count).map(|_| LogNode::default()).collect(),
             payload: [7; PAYLOAD_BYTES],
             proposed_count: 0,
         }
@@ -185,19 +187,19 @@ where
     }
 
     fn is_answer(event: &P::Event) -> bool {
-        matches!(event, replicated_log::Event::Committed(run) if count_commands(run) > 0)
+        matches!(event, replicated_log::Event::Committed(entries) if count_commands(entries) > 0)
     }
 
     #[inline]
     fn told(&mut self, node: NodeId, event: P::Event, submit: &mut impl FnMut(P::Request)) -> u64 {
         match event {
-            replicated_log::Event::Committed(run) => {
-                let last_index = run.last();
+            replicated_log::Event::Committed(entries) => {
+                let last_index = entries.last();
                 if last_index.0 - self.node_mut(node).snapshot_index.0 >= SNAPSHOT_INTERVAL_ENTRIES
                 {
-                    submit(self.take_snapshot(node, last_index, run.epoch()));
+                    submit(self.take_snapshot(node, last_index, entries.epoch()));
                 }
-                count_commands(&run)
+                count_commands(&entries)
             }
             replicated_log::Event::LeaderChanged { leader, .. } => {
                 self.node_mut(node).leader = leader;
@@ -219,7 +221,7 @@ where
 /// Node 1 coordinates. Every node participates in every transaction and votes yes immediately.
 #[derive(Debug)]
 pub struct AtomicCommitLoad {
-    nodes: u16,
+    node_count: u16,
     work: Bytes,
     token: u64,
 }
@@ -228,9 +230,9 @@ impl<P> Load<P> for AtomicCommitLoad
 where
     P: Protocol<Request = atomic_commit::Request, Event = atomic_commit::Event>,
 {
-    fn new(nodes: u16) -> Self {
+    fn new(node_count: u16) -> Self {
         Self {
-            nodes,
+            node_count,
             work: Bytes::from_static(&[7; PAYLOAD_BYTES]),
             token: 0,
         }
@@ -239,7 +241,7 @@ where
     fn propose(&mut self, count: usize, submit: &mut impl FnMut(NodeId, P::Request)) {
         for _ in 0..count {
             self.token += 1;
-            let work = (1..=self.nodes)
+            let work = (1..=self.node_count)
                 .map(|node| (NodeId(node), self.work.clone()))
                 .collect();
             submit(

@@ -23,6 +23,7 @@ pub const ACCOUNTS: u64 = 1_000;
 /// Warm-up transfers before measuring, because nodes and clients do not all start together.
 const WARMUP_TRANSFERS: u64 = 10 * CLIENTS;
 /// Duration of a disk write.
+#[doc(alias = "SYNC_LATENCY")]
 pub const SYNC: Duration = Duration::from_micros(100);
 /// A transaction deadlocked with prepared lock holders is aborted after about this long.
 const VOTE_TIMEOUT: Duration = Duration::from_millis(20);
@@ -38,6 +39,7 @@ pub const POLICIES: [(&str, LockPolicy); 3] = [
 pub trait Locking: Algorithm {
     /// The default options with this policy, and a vote timeout that is short for a benchmark but
     /// long for a commit.
+    #[doc(alias = "options_with_policy")]
     fn locking(policy: LockPolicy) -> Self::Options;
 }
 
@@ -78,6 +80,7 @@ pub struct Goodput {
 impl Goodput {
     /// The sum of both periods.
     #[must_use]
+    #[doc(alias = "merge")]
     pub fn and(self, other: Self) -> Self {
         Self {
             elapsed: self.elapsed + other.elapsed,
@@ -88,6 +91,7 @@ impl Goodput {
 
     /// Commits per second.
     #[must_use]
+    #[doc(alias = "commits_per_second")]
     pub fn a_second(&self) -> f64 {
         self.committed as f64 / self.elapsed.as_secs_f64()
     }
@@ -103,6 +107,7 @@ impl Goodput {
 /// closed-loop clients, each of which starts its next transfer when the previous one commits. A
 /// transfer moves one unit between two accounts at every participant. An aborted transfer is
 /// retried after up to four delays and keeps its age.
+#[doc(alias = "ContendedCluster")]
 pub struct Contended<A: Locking> {
     world: World<A>,
     keys: Keys,
@@ -110,13 +115,13 @@ pub struct Contended<A: Locking> {
     jitter_rng: Chance,
     /// Each client's transfer in flight, and its number of calls so far.
     clients: Vec<(Operation, u64)>,
-    transfers: u64,
+    transfer_count: u64,
 }
 
 impl<A: Locking> std::fmt::Debug for Contended<A> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Contended")
-            .field("transfers", &self.transfers)
+            .field("transfers", &self.transfer_count)
             .finish_non_exhaustive()
     }
 }
@@ -140,7 +145,7 @@ impl<A: Locking> Contended<A> {
             rng: Pcg64::new(seed.into(), 1),
             jitter_rng: Chance::new(seed, 3_000),
             clients: Vec::new(),
-            transfers: 0,
+            transfer_count: 0,
         };
         for client in 0..CLIENTS {
             let transfer = cluster.next_transfer();
@@ -157,8 +162,8 @@ impl<A: Locking> Contended<A> {
     /// If an invariant is violated, or a response is neither commit nor abort.
     pub fn commit(&mut self, count: u64) -> Result<Goodput, String> {
         let started_at = self.world.now();
-        let (mut committed, mut aborted) = (0, 0);
-        while committed < count {
+        let (mut committed_count, mut aborted_count) = (0, 0);
+        while committed_count < count {
             match self.world.step().map_err(|e| e.to_string())? {
                 Step::Idle => return Err("clients wait and nothing is due".to_owned()),
                 Step::Called(client) => self.call(client)?,
@@ -167,39 +172,39 @@ impl<A: Locking> Contended<A> {
             for (_, CallId(id), response) in self.world.take_answers() {
                 let client = id % CLIENTS;
                 if is_committed(&response)? {
-                    committed += 1;
+                    committed_count += 1;
                     self.clients[client as usize].0 = self.next_transfer();
                     self.world.call_at(self.world.now(), client);
                 } else {
-                    aborted += 1;
+                    aborted_count += 1;
                     self.schedule_retry(client);
                 }
             }
         }
         Ok(Goodput {
             elapsed: self.world.now().since(started_at),
-            committed,
-            aborted,
+            committed: committed_count,
+            aborted: aborted_count,
         })
     }
 
     fn next_transfer(&mut self) -> Operation {
-        let from = self.keys.draw(&mut self.rng);
-        let mut to = self.keys.draw(&mut self.rng);
-        while to == from {
-            to = self.keys.draw(&mut self.rng);
+        let from_account = self.keys.draw(&mut self.rng);
+        let mut to_account = self.keys.draw(&mut self.rng);
+        while to_account == from_account {
+            to_account = self.keys.draw(&mut self.rng);
         }
-        self.transfers += 1;
+        self.transfer_count += 1;
         let update = |node, account, delta| Update {
             node: NodeId(node),
             account,
             delta,
         };
         let updates = (1..=PARTICIPANTS)
-            .flat_map(|node| [update(node, from, -1), update(node, to, 1)])
+            .flat_map(|node| [update(node, from_account, -1), update(node, to_account, 1)])
             .collect();
         Operation::Transfer {
-            age: self.transfers,
+            age: self.transfer_count,
             updates,
             note: bytes::Bytes::new(),
         }
@@ -250,10 +255,17 @@ mod tests {
 
     fn assert_skew_reduces_goodput<A: Locking>() {
         for (name, policy) in POLICIES {
-            let (uniform, skewed) = (goodput::<A>(policy, 0.0), goodput::<A>(policy, 1.2));
-            println!("{} {name}: {uniform:?} {skewed:?}", A::NAME);
-            assert!(uniform.a_second() > 2.0 * skewed.a_second(), "{name}");
-            assert!(uniform.abort_share() < skewed.abort_share(), "{name}");
+            let (uniform_goodput, skewed_goodput) =
+                (goodput::<A>(policy, 0.0), goodput::<A>(policy, 1.2));
+            println!("{} {name}: {uniform_goodput:?} {skewed_goodput:?}", A::NAME);
+            assert!(
+                uniform_goodput.a_second() > 2.0 * skewed_goodput.a_second(),
+                "{name}"
+            );
+            assert!(
+                uniform_goodput.abort_share() < skewed_goodput.abort_share(),
+                "{name}"
+            );
         }
     }
 
@@ -270,11 +282,11 @@ mod tests {
             let mut cluster = Contended::<TwoPhase>::new(LockPolicy::NoWait, 0.0, seed).unwrap();
             cluster.commit(CLIENTS).unwrap()
         };
-        let total = (1..=10).map(initial_goodput).reduce(Goodput::and).unwrap();
-        let rate_per_client = total.a_second() / CLIENTS as f64;
+        let total_goodput = (1..=10).map(initial_goodput).reduce(Goodput::and).unwrap();
+        let rate_per_client = total_goodput.a_second() / CLIENTS as f64;
         assert!(
             rate_per_client * (4 * DELAY).as_secs_f64() > 1.0,
-            "{total:?}"
+            "{total_goodput:?}"
         );
     }
 

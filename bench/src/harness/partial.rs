@@ -11,6 +11,7 @@ use std::{fmt, time::Duration};
 
 /// The topology of the remaining links.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[doc(alias = "Topology")]
 pub enum Shape {
     /// Five nodes. One follower keeps its links and all other links fail. The leader has lost its
     /// quorum, but the only node that has one still hears from it.
@@ -42,12 +43,15 @@ impl fmt::Display for Shape {
 pub struct Verdict {
     /// Time from the failure until a command proposed after it commits. `None` if that exceeds
     /// [`LASTING`].
+    #[doc(alias = "time_to_commit")]
     pub progress: Option<Duration>,
     /// Number of epochs in which some node learned of a leader after the failure.
+    #[doc(alias = "epoch_count")]
     pub epochs: usize,
 }
 
 /// How long the failure lasts.
+#[doc(alias = "FAILURE_DURATION")]
 pub const LASTING: Duration = Duration::from_secs(20);
 /// Longer than any first election takes.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
@@ -65,19 +69,20 @@ pub fn multipaxos_timeout(options: &multipaxos::Options) -> Duration {
 ///
 /// # Errors
 /// If the options are invalid, an invariant is violated, or no initial leader is elected.
+#[doc(alias = "run_link_failure")]
 pub fn fail<A>(shape: Shape, options: &A::Options) -> Result<Verdict, String>
 where
     A: Algorithm<Request = Request, Event = Event>,
 {
-    let nodes = if shape == Shape::Chain { 3 } else { 5 };
+    let node_count = if shape == Shape::Chain { 3 } else { 5 };
     let laboratory = Laboratory {
-        nodes,
+        nodes: node_count,
         options: options.clone(),
         settle: SETTLE_TIME,
         ..Laboratory::default()
     };
     let mut world = laboratory.world::<A>()?;
-    let node_ids: Vec<NodeId> = (1..=nodes as u16).map(NodeId).collect();
+    let node_ids: Vec<NodeId> = (1..=node_count as u16).map(NodeId).collect();
     let is_leader = |node: &&NodeId| world.protocol(**node).and_then(A::leader) == Some(**node);
     let leader = *node_ids.iter().find(is_leader).ok_or("nobody leads")?;
     let hub = *node_ids
@@ -157,9 +162,9 @@ where
                         seen_epochs.push(epoch);
                         has_new_epoch = true;
                     }
-                    Event::Committed(run)
-                        if run.kind() == EntryKind::Command
-                            && run.iter().any(|entry| entry == command.as_bytes()) =>
+                    Event::Committed(entries)
+                        if entries.kind() == EntryKind::Command
+                            && entries.iter().any(|entry| entry == command.as_bytes()) =>
                     {
                         verdict.progress.get_or_insert(world.now().since(start));
                     }
@@ -186,13 +191,13 @@ where
 {
     for node in node_ids {
         if world.protocol(*node).and_then(A::leader) == Some(*node) {
-            let propose = Request::Propose {
+            let proposal = Request::Propose {
                 token: None,
                 commands: Commands::one(command.as_bytes()),
             };
             let node_index = usize::from(node.0) - 1;
             world
-                .input(node_index, Input::Request(propose))
+                .input(node_index, Input::Request(proposal))
                 .map_err(|e| e.to_string())?;
         }
     }

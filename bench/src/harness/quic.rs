@@ -18,7 +18,7 @@ use std::{
 use tokio::runtime::{Builder, Runtime};
 
 const CLUSTER: ClusterId = ClusterId(1);
-const NODES: u16 = 3;
+const NODE_COUNT: u16 = 3;
 /// Bytes per command.
 const PAYLOAD_BYTES: usize = 64;
 /// Longer than an election takes.
@@ -30,9 +30,10 @@ const MAX_ATTEMPTS: u32 = 20;
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// A cluster, its directory and its single client.
+#[doc(alias = "QuicCluster")]
 pub struct Quic<A: Runnable> {
     // Dropped first: the nodes' tasks run on it, and dropping it waits for their threads.
-    tokio: Option<Runtime>,
+    runtime: Option<Runtime>,
     nodes: Vec<RunningNode<A>>,
     quic_client: net_quic::Client,
     client: Client,
@@ -48,20 +49,20 @@ impl<A: Runnable> std::fmt::Debug for Quic<A> {
 }
 
 impl<A: Runnable> Quic<A> {
-    /// Starts the nodes with their logs below `parent`, and opens the client's session.
+    /// Starts the nodes with their logs below `parent_directory`, and opens the client's session.
     ///
     /// # Errors
     /// If a directory, socket or thread cannot be created.
-    pub fn new(parent: &Path) -> Result<Self, Box<dyn std::error::Error>> {
-        let tokio = Builder::new_multi_thread().enable_all().build()?;
-        let directory = parent.join(format!("{}-{}", A::NAME, std::process::id()));
+    pub fn new(parent_directory: &Path) -> Result<Self, Box<dyn std::error::Error>> {
+        let runtime = Builder::new_multi_thread().enable_all().build()?;
+        let directory = parent_directory.join(format!("{}-{}", A::NAME, std::process::id()));
         let ca = ClusterCa::generate(CLUSTER)?;
-        let (nodes, quic_client) = tokio.block_on(start::<A>(&ca, &directory))?;
+        let (nodes, quic_client) = runtime.block_on(start_nodes::<A>(&ca, &directory))?;
         let mut cluster = Self {
-            tokio: Some(tokio),
+            runtime: Some(runtime),
             nodes,
             quic_client,
-            client: Client::new(A::CONTRACT, 0, NODES, PAYLOAD_BYTES),
+            client: Client::new(A::CONTRACT, 0, NODE_COUNT, PAYLOAD_BYTES),
             directory,
         };
         cluster.run_calls(0..1);
@@ -70,21 +71,21 @@ impl<A: Runnable> Quic<A> {
         Ok(cluster)
     }
 
-    /// Runs `operations` operations sequentially. Returns the elapsed time, including attempts
+    /// Runs `operation_count` operations sequentially. Returns the elapsed time, including attempts
     /// aborted by a protocol timeout.
     ///
     /// # Panics
     /// If an operation fails, which without faults is a bug.
-    pub fn run(&mut self, operations: u64) -> Duration {
-        self.run_calls(1..operations + 1)
+    pub fn run(&mut self, operation_count: u64) -> Duration {
+        self.run_calls(1..operation_count + 1)
     }
 
     /// Makes the calls with these numbers sequentially. Number 0 opens the session.
     fn run_calls(&mut self, call_numbers: Range<u64>) -> Duration {
         let (client, quic_client) = (&mut self.client, &self.quic_client);
-        let tokio = self.tokio.as_ref().expect("taken by drop alone");
-        tokio.block_on(async {
-            let start = Instant::now();
+        let runtime = self.runtime.as_ref().expect("taken by drop alone");
+        runtime.block_on(async {
+            let started_at = Instant::now();
             for call_number in call_numbers {
                 if call_number > 0 {
                     client.advance();
@@ -101,22 +102,22 @@ impl<A: Runnable> Quic<A> {
                 let has_succeeded = call_number == 0 || client.outcome(&response) == Outcome::Done;
                 assert!(has_succeeded, "{response:?} though nothing failed");
             }
-            start.elapsed()
+            started_at.elapsed()
         })
     }
 }
 
-async fn start<A: Runnable>(
+async fn start_nodes<A: Runnable>(
     ca: &ClusterCa,
     directory: &Path,
 ) -> Result<(Vec<RunningNode<A>>, net_quic::Client), Box<dyn std::error::Error>> {
     let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let mut nodes = Vec::new();
-    for id in (1..=NODES).map(NodeId) {
+    for id in (1..=NODE_COUNT).map(NodeId) {
         let data_dir = directory.join(id.to_string());
         fs::create_dir_all(&data_dir)?;
         node::init(&data_dir, CLUSTER, id)?;
-        let members = (1..=NODES).map(|id| (NodeId(id), any_port)).collect();
+        let members = (1..=NODE_COUNT).map(|id| (NodeId(id), any_port)).collect();
         let settings = Settings::<A> {
             durability: Durability::fsync(data_dir),
             ..Settings::new(CLUSTER, id, ca.issue(Role::Node(id))?, members)
@@ -165,8 +166,8 @@ async fn call_until_final(quic_client: &net_quic::Client, client: &mut Client) -
 
 impl<A: Runnable> Drop for Quic<A> {
     fn drop(&mut self) {
-        if let Some(tokio) = self.tokio.take() {
-            let _runtime_guard = tokio.enter();
+        if let Some(runtime) = self.runtime.take() {
+            let _runtime_guard = runtime.enter();
             self.nodes.clear();
         }
         // There is no caller to report an error to, so a directory that cannot be removed is left

@@ -33,7 +33,7 @@ use trial::{Subject, Trial};
 use twophase::TwoPhase;
 
 /// How many shards the cluster has.
-const SHARDS: u16 = 3;
+const SHARD_COUNT: u16 = 3;
 /// The number of differently seeded clusters in which the coordinator is killed.
 const CLUSTER_SAMPLES: u64 = 5;
 /// The value that a transaction writes to each participant.
@@ -44,6 +44,7 @@ const VALUE: Bytes = Bytes::from_static(&[7; 64]);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outage {
     /// The time until another client's transaction on the same keys commits.
+    #[doc(alias = "Bounded")]
     Ends {
         /// The median over all failures.
         median: Duration,
@@ -51,6 +52,7 @@ pub enum Outage {
         longest: Duration,
     },
     /// At least one outage exceeded [`WATCHED`].
+    #[doc(alias = "Indefinite")]
     Lasts {
         /// The number of nodes that were still in doubt then, holding their locks.
         in_doubt: usize,
@@ -125,18 +127,18 @@ fn measure_reads(name: &'static str, shard_count: u16) -> Result<Row, String> {
 }
 
 /// The row of the [cost sheet](cost::markdown) for a transaction over two shards, each with a
-/// replica on all `nodes` machines.
+/// replica on all `node_count` machines.
 ///
 /// # Errors
 /// As [`rows`].
-pub(crate) fn sheet_row(nodes: u16) -> Result<cost::Row, String> {
+pub(crate) fn sheet_row(node_count: u16) -> Result<cost::Row, String> {
     let subject = ShardedTransaction {
-        nodes,
+        node_count,
         ..ShardedTransaction::writing(2)
     };
     let mut survived_crashes = 0;
     let mut trial = Trial::start_stable(&subject, 0)?;
-    for victim in 1..nodes {
+    for victim in 1..node_count {
         trial.kill(NodeId(victim));
         if trial.time_until_writable(WATCHED / 10)?.is_none() {
             break;
@@ -145,7 +147,7 @@ pub(crate) fn sheet_row(nodes: u16) -> Result<cost::Row, String> {
     }
     Ok(cost::Row {
         algorithm: "twophase over 2 shards",
-        nodes,
+        nodes: node_count,
         cost: trial::cost(&subject)?,
         survived: survived_crashes,
     })
@@ -157,10 +159,10 @@ fn measure_outage(subject: &impl Subject) -> Result<Outage, String> {
     let mut seed = 0;
     for _ in 0..CLUSTER_SAMPLES {
         let mut max_in_doubt = None;
-        for steps in 0.. {
+        for step_count in 0.. {
             let mut trial = Trial::start_stable(subject, seed)?;
             seed = trial.seed;
-            if !trial.kill_after(steps)? {
+            if !trial.kill_after(step_count)? {
                 break;
             }
             match trial.time_until_writable(WATCHED)? {
@@ -223,7 +225,7 @@ struct OneGroup;
 impl Subject for OneGroup {
     type Algorithm = Raft;
 
-    fn nodes(&self) -> u16 {
+    fn node_count(&self) -> u16 {
         3
     }
 
@@ -249,7 +251,7 @@ struct PlainTwoPhase;
 impl Subject for PlainTwoPhase {
     type Algorithm = TwoPhase;
 
-    fn nodes(&self) -> u16 {
+    fn node_count(&self) -> u16 {
         2
     }
 
@@ -262,7 +264,7 @@ impl Subject for PlainTwoPhase {
     }
 
     fn body(&self, call_number: u64) -> Bytes {
-        bank::body(&bank::transfer(self.nodes(), 1, call_number, VALUE))
+        bank::body(&bank::transfer(self.node_count(), 1, call_number, VALUE))
     }
 
     fn is_done(&self, response: &Answer) -> bool {
@@ -272,20 +274,20 @@ impl Subject for PlainTwoPhase {
 
 /// A transaction on one key of each of the first shards.
 struct ShardedTransaction {
-    nodes: u16,
+    node_count: u16,
     keys: Vec<Bytes>,
     is_read_only: bool,
 }
 
 impl ShardedTransaction {
-    fn writing(shards: u16) -> Self {
+    fn writing(shard_count: u16) -> Self {
         let key_of = |shard| {
             let mut keys = (0..).map(|number| Bytes::from(format!("key {number}")));
-            keys.find(|key| shard_of(key, SHARDS) == NodeId(shard))
+            keys.find(|key| shard_of(key, SHARD_COUNT) == NodeId(shard))
         };
         Self {
-            nodes: 3,
-            keys: (1..=shards).filter_map(key_of).collect(),
+            node_count: 3,
+            keys: (1..=shard_count).filter_map(key_of).collect(),
             is_read_only: false,
         }
     }
@@ -294,8 +296,8 @@ impl ShardedTransaction {
 impl Subject for ShardedTransaction {
     type Algorithm = OverShards;
 
-    fn nodes(&self) -> u16 {
-        self.nodes
+    fn node_count(&self) -> u16 {
+        self.node_count
     }
 
     fn quiet_options(&self) -> sharded::Options<Raft, TwoPhase> {
@@ -307,7 +309,7 @@ impl Subject for ShardedTransaction {
 
     fn options(&self) -> sharded::Options<Raft, TwoPhase> {
         sharded::Options {
-            shards: SHARDS,
+            shards: SHARD_COUNT,
             ..sharded::Options::default()
         }
     }

@@ -28,8 +28,14 @@ where
         ..Laboratory::default()
     };
     let mut world = laboratory.world::<A>()?;
-    for (a, b) in (0..SITES.len()).flat_map(|a| (0..SITES.len()).map(move |b| (a, b))) {
-        world.distance(node_at_site(a), node_at_site(b), round_trip(a, b) / 2);
+    for (from_site, to_site) in (0..SITES.len())
+        .flat_map(|from_site| (0..SITES.len()).map(move |to_site| (from_site, to_site)))
+    {
+        world.distance(
+            node_at_site(from_site),
+            node_at_site(to_site),
+            round_trip(from_site, to_site) / 2,
+        );
     }
     settle(&mut world)?;
     // Send the transfer request to the current leader or, if there is none, to the intended one.
@@ -65,11 +71,11 @@ where
         Request::Propose { token, commands },
     )?;
     loop {
-        let committed = world.take_told().into_iter().any(|(node_id, event)| {
+        let is_committed = world.take_told().into_iter().any(|(node_id, event)| {
             node_id == node_at_site(leader_site)
-                && matches!(event, Event::Committed(run) if run.kind() == EntryKind::Command)
+                && matches!(event, Event::Committed(entries) if entries.kind() == EntryKind::Command)
         });
-        if committed {
+        if is_committed {
             return Ok(world.now().since(started_at));
         }
         world.step().map_err(|e| e.to_string())?;
@@ -109,12 +115,12 @@ mod tests {
             elections: false,
             ..multipaxos::Options::default()
         };
-        for (leader, name) in SITES.into_iter().enumerate() {
+        for (leader_site, name) in SITES.into_iter().enumerate() {
             let mut round_trips: Vec<_> = (0..SITES.len())
-                .map(|site| round_trip(leader, site))
+                .map(|site| round_trip(leader_site, site))
                 .collect();
             round_trips.sort_unstable();
-            let latency = commit_latency::<multipaxos::MultiPaxos>(leader, &options).unwrap();
+            let latency = commit_latency::<multipaxos::MultiPaxos>(leader_site, &options).unwrap();
             assert_eq!(latency, round_trips[2], "{name}");
         }
     }

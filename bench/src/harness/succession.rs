@@ -23,8 +23,10 @@ const LEADER: NodeId = NodeId(1);
 const CANDIDATE: NodeId = NodeId(2);
 
 /// Bytes of an entry's command.
+#[doc(alias = "PAYLOAD_BYTES")]
 pub const PAYLOAD: usize = 256;
 /// The number of voters, including the failed leader.
+#[doc(alias = "NODE_COUNT")]
 pub const NODES: u16 = 5;
 
 /// The cost until an event.
@@ -42,8 +44,10 @@ pub struct Cost {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Succession {
     /// The cost until the candidate leads. `None` if it never does.
+    #[doc(alias = "election_cost")]
     pub elected: Option<Cost>,
     /// The cost until all entries that it found in its log are known to be committed.
+    #[doc(alias = "repair_cost")]
     pub repaired: Option<Cost>,
 }
 
@@ -148,12 +152,12 @@ fn measure_leader_change<A: Campaign>(
         .filter(|node| *node != LEADER)
         .collect();
     let (started_at, counts_before) = A::campaign(&mut world, &survivors)?;
-    let cost = |time: Time, counts: Counts| {
-        let sent = counts.since(counts_before);
+    let cost_until = |time: Time, counts: Counts| {
+        let sent_counts = counts.since(counts_before);
         Cost {
             delays: (time.since(started_at).as_nanos() / MESSAGE_DELAY.as_nanos()) as u64,
-            messages: sent.messages,
-            bytes: sent.bytes,
+            messages: sent_counts.messages,
+            bytes: sent_counts.bytes,
         }
     };
     let has_leader = |world: &World<A>| survivors.iter().any(|node| is_leader(world, *node));
@@ -164,14 +168,14 @@ fn measure_leader_change<A: Campaign>(
             repaired: None,
         });
     }
-    let election_cost = cost(time, counts);
+    let election_cost = cost_until(time, counts);
     let last_index = last_and_commit_index(&world, CANDIDATE).0;
     let (time, counts) = run_until(&mut world, |world| {
         last_and_commit_index(world, CANDIDATE).1 >= last_index
     })?;
     Ok(Succession {
         elected: Some(election_cost),
-        repaired: Some(cost(time, counts)),
+        repaired: Some(cost_until(time, counts)),
     })
 }
 
@@ -244,10 +248,10 @@ fn run_until<A: Algorithm>(
     world: &mut World<A>,
     is_done: impl Fn(&World<A>) -> bool,
 ) -> Result<TimedCounts, String> {
-    let end = world.now() + EVENT_TIMEOUT;
+    let deadline = world.now() + EVENT_TIMEOUT;
     let mut counts_before = world.counts();
     while !is_done(world) {
-        if world.next().is_none_or(|next| next > end) {
+        if world.next().is_none_or(|next| next > deadline) {
             return Err(format!(
                 "nothing happens within {EVENT_TIMEOUT:?} of virtual time"
             ));

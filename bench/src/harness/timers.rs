@@ -85,8 +85,8 @@ impl<T: Copy + Ord> PendingTimers<T> {
             match delay_range {
                 None => self.pending_timers.cancel(timer),
                 Some(range) => {
-                    let (low, high) = (range.start().as_nanos(), range.end().as_nanos());
-                    let delay_nanos = self.rng.random_range(low..=high.max(low));
+                    let (min_nanos, max_nanos) = (range.start().as_nanos(), range.end().as_nanos());
+                    let delay_nanos = self.rng.random_range(min_nanos..=max_nanos.max(min_nanos));
                     let delay_nanos = u64::try_from(delay_nanos).unwrap_or(u64::MAX);
                     self.pending_timers
                         .set(timer, now + Duration::from_nanos(delay_nanos));

@@ -23,6 +23,7 @@ const DRAIN_TIME: Duration = Duration::from_millis(10);
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// A cluster in virtual time with one client.
+#[doc(alias = "VirtualTimeCluster")]
 pub struct VirtualTime<A: Algorithm, L> {
     world: World<A>,
     load: L,
@@ -37,13 +38,13 @@ impl<A: Algorithm, L> std::fmt::Debug for VirtualTime<A, L> {
 }
 
 impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
-    /// Creates nodes 1 to `nodes` with free disks, and waits for any election.
+    /// Creates nodes 1 to `node_count` with free disks, and waits for any election.
     ///
     /// # Errors
     /// If the options are invalid, an invariant is violated, or the cluster does not accept
     /// commands.
-    pub fn new(nodes: u16, options: &A::Options) -> Result<Self, String> {
-        Self::with_disks(nodes, options, Duration::ZERO)
+    pub fn new(node_count: u16, options: &A::Options) -> Result<Self, String> {
+        Self::with_disks(node_count, options, Duration::ZERO)
     }
 
     /// Like `new`, with disk writes that take `sync_latency`.
@@ -51,7 +52,7 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
     /// # Errors
     /// As [`new`](Self::new).
     pub fn with_disks(
-        nodes: u16,
+        node_count: u16,
         options: &A::Options,
         sync_latency: Duration,
     ) -> Result<Self, String> {
@@ -60,18 +61,18 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
             sync: sync_latency,
             ..Laboratory::default()
         };
-        Self::start_stable(nodes, laboratory)
+        Self::start_stable(node_count, laboratory)
     }
 
-    fn start_stable(nodes: u16, laboratory: Laboratory<A::Options>) -> Result<Self, String> {
+    fn start_stable(node_count: u16, laboratory: Laboratory<A::Options>) -> Result<Self, String> {
         let laboratory = Laboratory {
-            nodes: usize::from(nodes),
+            nodes: usize::from(node_count),
             delay: DELAY,
             ..laboratory
         };
         let mut cluster = Self {
             world: laboratory.world::<A>()?,
-            load: L::new(nodes),
+            load: L::new(node_count),
         };
         cluster.run_until(SETTLE_TIME, |_, load, _| load.is_ready())?;
         // Election messages must not count towards the first command.
@@ -79,23 +80,28 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
         Ok(cluster)
     }
 
-    /// Counts the messages and writes for `count` commands in a cluster of `nodes`. Each command is
+    /// Counts the messages and writes for `command_count` commands in a cluster of `node_count`. Each command is
     /// proposed when the previous one is acknowledged. Nodes collect inputs briefly, so that the
     /// command and the acknowledgement share a batch. The traffic of an idle cluster over the same
     /// time is subtracted.
     ///
     /// # Errors
     /// As [`new`](Self::new).
-    pub fn stream(nodes: u16, options: &A::Options, count: u32) -> Result<Counts, String> {
+    #[doc(alias = "count_pipelined_traffic")]
+    pub fn stream(
+        node_count: u16,
+        options: &A::Options,
+        command_count: u32,
+    ) -> Result<Counts, String> {
         let laboratory = Laboratory {
             options: options.clone(),
             gather: DELAY / 10,
             ..Laboratory::default()
         };
         let round_trip = 2 * (laboratory.delay + laboratory.gather);
-        let mut cluster = Self::start_stable(nodes, laboratory)?;
+        let mut cluster = Self::start_stable(node_count, laboratory)?;
         let counts_before = cluster.world.counts();
-        for _ in 0..count {
+        for _ in 0..command_count {
             let mut requests = Vec::new();
             cluster
                 .load
@@ -104,7 +110,7 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
             cluster.run_for(round_trip)?;
         }
         let counts_after_load = cluster.world.counts();
-        cluster.run_for(count * round_trip)?;
+        cluster.run_for(command_count * round_trip)?;
         let idle_counts = cluster.world.counts().since(counts_after_load);
         Ok(counts_after_load.since(counts_before).without(idle_counts))
     }
@@ -114,6 +120,7 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
     ///
     /// # Errors
     /// If an invariant is violated, or there is no response within a minute.
+    #[doc(alias = "measure_commit_latency")]
     pub fn decide(&mut self) -> Result<Duration, String> {
         Ok(self.bill()?.0)
     }
@@ -123,6 +130,7 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
     ///
     /// # Errors
     /// As [`decide`](Self::decide).
+    #[doc(alias = "measure_command")]
     pub fn bill(&mut self) -> Result<(Duration, Counts), String> {
         let counts_before = self.world.counts();
         let mut requests = Vec::new();
@@ -191,13 +199,13 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
         timeout: Duration,
         mut is_done: impl FnMut(&[(NodeId, A::Event)], &L, &World<A>) -> bool,
     ) -> Result<(), String> {
-        let end = self.world.now() + timeout;
+        let deadline = self.world.now() + timeout;
         loop {
             let events = self.deliver_events()?;
             if is_done(&events, &self.load, &self.world) {
                 return Ok(());
             }
-            let is_past_deadline = self.world.next().is_none_or(|next| next > end);
+            let is_past_deadline = self.world.next().is_none_or(|next| next > deadline);
             if is_past_deadline || self.world.step().map_err(|e| e.to_string())? == Step::Idle {
                 return Err(format!(
                     "{} is not there after {timeout:?} of virtual time",
@@ -208,10 +216,10 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
     }
 
     fn run_for(&mut self, duration: Duration) -> Result<(), String> {
-        let end = self.world.now() + duration;
+        let deadline = self.world.now() + duration;
         // Time has to pass even if no event is due.
-        self.world.call_at(end, 0);
-        while self.world.next().is_some_and(|next| next <= end) {
+        self.world.call_at(deadline, 0);
+        while self.world.next().is_some_and(|next| next <= deadline) {
             self.world.step().map_err(|e| e.to_string())?;
             self.deliver_events()?;
         }
@@ -223,6 +231,7 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
 pub const DUEL_NODES: usize = 9;
 /// How duelling proposers back off after losing a ballot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[doc(alias = "BackoffPolicy")]
 pub struct Policy {
     /// Its name in benchmarks.
     pub name: &'static str,
@@ -253,7 +262,7 @@ pub const POLICIES: [Policy; 3] = [
     },
 ];
 
-/// Runs one duel for a single instance between `proposers` of [`DUEL_NODES`] nodes. The one-way
+/// Runs one duel for a single instance between `proposer_count` of [`DUEL_NODES`] nodes. The one-way
 /// delay is uniform in [`DELAY`] ±10 %, and start times are uniform over four delays. Each ballot
 /// exceeds all that its proposer has seen, and is abandoned at the first rejection. The duel counts
 /// as undecided after `cutoff_delays` delays.
@@ -262,13 +271,13 @@ pub const POLICIES: [Policy; 3] = [
 /// If an invariant is violated.
 pub fn duel(
     policy: Policy,
-    proposers: usize,
+    proposer_count: usize,
     cutoff_delays: u64,
     seed: u64,
 ) -> Result<Verdict, String> {
     let duel = Duel {
         nodes: DUEL_NODES,
-        proposers,
+        proposers: proposer_count,
         options: duel_options(policy.backoff, GiveUp::FirstReject),
         delay: DELAY,
         spread: 4,
@@ -308,19 +317,20 @@ pub fn duel_request(node: NodeId) -> register::Request {
 /// milliseconds.
 pub const STAGED_DELAY: Duration = Duration::from_millis(3);
 
-/// Runs a deterministic duel between `nodes` nodes that are a constant [`STAGED_DELAY`] apart. One
+/// Runs a deterministic duel between `node_count` nodes that are a constant [`STAGED_DELAY`] apart. One
 /// node proposes at each time in `start_times`, and retries immediately. Returns when the first of them
 /// learns a decision, if within `timeout`, and how many ballots were started.
 ///
 /// # Errors
 /// If an invariant is violated.
+#[doc(alias = "run_staged_duel")]
 pub fn staged(
-    nodes: usize,
+    node_count: usize,
     start_times: &[Duration],
     timeout: Duration,
 ) -> Result<(Option<Duration>, u64), String> {
     let laboratory = Laboratory {
-        nodes,
+        nodes: node_count,
         // Every node is an acceptor, so its own acceptor rejects a retry before any other node
         // receives it. One rejection therefore does not mean that the ballot is lost.
         options: duel_options(Backoff::None, GiveUp::QuorumLost),
@@ -331,7 +341,7 @@ pub fn staged(
     for (node_index, start) in start_times.iter().enumerate() {
         world.call_at(Time::ZERO + *start, node_index as u64);
     }
-    let count_ballots = |world: &World<Paxos>| world.sent_of("Prepare") / (nodes as u64 - 1);
+    let count_ballots = |world: &World<Paxos>| world.sent_of("Prepare") / (node_count as u64 - 1);
     while world
         .next()
         .is_some_and(|next| next <= Time::ZERO + timeout)

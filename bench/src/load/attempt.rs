@@ -146,7 +146,7 @@ impl<C: Caller> Load<C> {
     ) -> Response {
         let deadline = self.deadline(client, intended_start);
         let backs_off = request.account.is_some() && self.caller.options().backoff;
-        let mut aborts = 0;
+        let mut abort_count = 0;
         loop {
             let sent_at = backs_off.then(|| self.now());
             let body = request.body.clone();
@@ -163,11 +163,11 @@ impl<C: Caller> Load<C> {
             if !is_conflict(response.as_ref()) {
                 return (outcome, response);
             }
-            aborts += 1;
+            abort_count += 1;
             self.records.record_retry(client.number, self.now());
             let pause = client
                 .backoff
-                .retry_delay(aborts, self.caller.options().round_trip);
+                .retry_delay(abort_count, self.caller.options().round_trip);
             sleep(pause.min(deadline.saturating_sub(self.now()))).await;
             if self.now() >= deadline {
                 // An abort would not count in the latency, which would hide that this client starved.

@@ -32,12 +32,12 @@ impl Backoff {
         );
     }
 
-    /// The pause after the transaction's abort number `aborts`: up to 2^`aborts` round trips.
-    pub(super) fn retry_delay(&mut self, aborts: u32, round_trip: Duration) -> Duration {
+    /// The pause after the transaction's abort number `abort_count`: up to 2^`abort_count` round trips.
+    pub(super) fn retry_delay(&mut self, abort_count: u32, round_trip: Duration) -> Duration {
         // Slow disks or busy nodes hold locks for longer than the links suggest. A commit takes up to
         // two round trips; an abort says nothing, because a local participant rejects immediately.
         let base_delay = round_trip.max(self.fastest_commit.unwrap_or_default() / 2);
-        let max_delay = base_delay.max(MIN_BASE_DELAY) * (1 << aborts.min(DOUBLINGS_MAX));
+        let max_delay = base_delay.max(MIN_BASE_DELAY) * (1 << abort_count.min(DOUBLINGS_MAX));
         max_delay.mul_f64(self.rng.random())
     }
 }
@@ -63,7 +63,7 @@ mod tests {
     };
     use tokio::time::{Instant, sleep};
 
-    const NODES: u16 = 8;
+    const NODE_COUNT: u16 = 8;
     const ROUND_TRIP: Duration = Duration::from_millis(10);
 
     /// Simulated nodes that follow tokio's paused clock.
@@ -162,10 +162,10 @@ mod tests {
     where
         World<A>: Send,
     {
-        let members = Members::new((1..=NODES).map(NodeId)).unwrap();
+        let members = Members::new((1..=NODE_COUNT).map(NodeId)).unwrap();
         let config = WorldConfig::constant(ROUND_TRIP / 2, Duration::ZERO);
         let mut world = World::<A>::new(1, members, options, config).unwrap();
-        for node in 0..NODES {
+        for node in 0..NODE_COUNT {
             world.start(node.into()).unwrap();
         }
         let started_at = Instant::now();
@@ -186,18 +186,18 @@ mod tests {
             timeout: Duration::from_millis(1_100),
         };
         let load = Arc::new(Load {
-            nodes: NODES,
+            nodes: NODE_COUNT,
             contract: Contract::AtomicCommit,
             workload: Workload {
                 keys: 1,
                 ..Workload::default()
             },
-            clients: NODES.into(),
+            clients: NODE_COUNT.into(),
             rate: None,
             window,
             slack: Duration::ZERO,
             caller: Coordinators(Mutex::new(cluster), options),
-            groups: Groups::new(1, NODES),
+            groups: Groups::new(1, NODE_COUNT),
             records: RecordShards::new(window, false, 1),
             outages: Arc::new(Outages::new(0, 1)),
             refusals: Refusals::default(),
@@ -213,22 +213,28 @@ mod tests {
         (
             counts.done,
             counts.aborted + records.retries(),
-            records.breakdown().fairness(NODES.into()),
+            records.breakdown().fairness(NODE_COUNT.into()),
         )
     }
 
     #[tokio::test(start_paused = true)]
     async fn with_wait_die_coordinators_abort_rarely_and_take_turns() {
-        let (mut two_phase, mut three_phase) =
+        let (mut two_phase_options, mut three_phase_options) =
             <(twophase::Options, threephase::Options)>::default();
-        (two_phase.coordinator, two_phase.service.policy) = (None, LockPolicy::WaitDie);
-        (three_phase.coordinator, three_phase.service.policy) = (None, LockPolicy::WaitDie);
-        for (commits, aborts, fairness) in [
-            contend::<twophase::TwoPhase>(two_phase, true).await,
-            contend::<threephase::ThreePhase>(three_phase, true).await,
+        (
+            two_phase_options.coordinator,
+            two_phase_options.service.policy,
+        ) = (None, LockPolicy::WaitDie);
+        (
+            three_phase_options.coordinator,
+            three_phase_options.service.policy,
+        ) = (None, LockPolicy::WaitDie);
+        for (commit_count, abort_count, fairness) in [
+            contend::<twophase::TwoPhase>(two_phase_options, true).await,
+            contend::<threephase::ThreePhase>(three_phase_options, true).await,
         ] {
-            println!("{commits} commits, {aborts} aborts, fairness {fairness:?}");
-            assert!(commits >= 150 && (1..=4 * commits).contains(&aborts));
+            println!("{commit_count} commits, {abort_count} aborts, fairness {fairness:?}");
+            assert!(commit_count >= 150 && (1..=4 * commit_count).contains(&abort_count));
             assert!(fairness >= Some(0.9));
         }
     }
@@ -239,9 +245,12 @@ mod tests {
             coordinator: None,
             ..twophase::Options::default()
         };
-        let (commits, aborts, _) = contend::<twophase::TwoPhase>(options(), false).await;
-        assert!(commits == 0 && aborts > 100, "{commits}, {aborts}");
-        let (commits, ..) = contend::<twophase::TwoPhase>(options(), true).await;
-        assert!(commits >= 250, "{commits}");
+        let (commit_count, abort_count, _) = contend::<twophase::TwoPhase>(options(), false).await;
+        assert!(
+            commit_count == 0 && abort_count > 100,
+            "{commit_count}, {abort_count}"
+        );
+        let (commit_count, ..) = contend::<twophase::TwoPhase>(options(), true).await;
+        assert!(commit_count >= 250, "{commit_count}");
     }
 }

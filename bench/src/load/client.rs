@@ -50,8 +50,8 @@ pub struct LoadClient {
     pub(super) sessions: AssertUnwindSafe<Vec<Option<Session>>>,
     participants: Participants,
     contract: Contract,
-    nodes: u16,
-    shards: Option<u16>,
+    node_count: u16,
+    shard_count: Option<u16>,
     sequence: u64,
     operations: Operations,
 }
@@ -64,12 +64,12 @@ impl LoadClient {
     pub fn new(
         client_number: u32,
         contract: Contract,
-        nodes: u16,
-        shards: Option<u16>,
+        node_count: u16,
+        shard_count: Option<u16>,
         workload: &Workload,
     ) -> Result<Self, WorkloadError> {
         let mut workload = *workload;
-        if contract == Contract::AtomicCommit && shards.is_none() {
+        if contract == Contract::AtomicCommit && shard_count.is_none() {
             // Transfers cannot read. A generated read would become a transfer without the payload.
             workload.read_ratio = 0.0;
         }
@@ -82,10 +82,10 @@ impl LoadClient {
             age: 1,
             backoff: Backoff::new(seeded_rng(workload.seed, RngStream::Backoff, client_number)),
             sessions: AssertUnwindSafe(Vec::new()),
-            participants: Participants::new(nodes, None),
+            participants: Participants::new(node_count, None),
             contract,
-            nodes,
-            shards,
+            node_count,
+            shard_count,
             sequence: 0,
             operations: workload.client(client_number)?,
         })
@@ -98,10 +98,11 @@ impl LoadClient {
 
     /// Whether the nodes deduplicate retries, which requires a session.
     pub const fn keeps_session(&self) -> bool {
-        matches!(self.contract, Contract::ReplicatedLog) || self.shards.is_some()
+        matches!(self.contract, Contract::ReplicatedLog) || self.shard_count.is_some()
     }
 
     /// The next operation.
+    #[doc(alias = "next_request")]
     pub fn question(&mut self) -> Question {
         let (kind, operation) = self.operations.next().expect("a workload has no end");
         self.build_request(kind, operation)
@@ -114,13 +115,13 @@ impl LoadClient {
             key: app::key(u64::MAX),
             value: Bytes::copy_from_slice(&self.id.0.to_be_bytes()),
         };
-        match self.shards {
+        match self.shard_count {
             None => self.build_request(Kind::Write, operation),
-            Some(shards) => {
+            Some(shard_count) => {
                 self.sequence += 1;
                 Question {
                     kind: Kind::Write,
-                    body: store::probe(partition, shards),
+                    body: store::probe(partition, shard_count),
                     operation: None,
                     transaction: None,
                     account: None,
@@ -130,6 +131,7 @@ impl LoadClient {
     }
 
     /// Draws the next operation, and returns only its key number.
+    #[doc(alias = "next_key_number")]
     pub fn next_number(&mut self) -> u64 {
         let next = self.operations.next();
         next.map_or(0, |(_, operation)| key_number_and_value(operation).0)
@@ -154,8 +156,8 @@ impl LoadClient {
     fn build_request(&mut self, kind: Kind, operation: kv::Operation) -> Question {
         self.sequence += 1;
         self.kind = kind;
-        if let Some(shards) = self.shards {
-            return self.build_sharded_request(kind, operation, shards);
+        if let Some(shard_count) = self.shard_count {
+            return self.build_sharded_request(kind, operation, shard_count);
         }
         match self.contract {
             Contract::Register | Contract::ReplicatedLog => Question {
@@ -183,12 +185,17 @@ impl LoadClient {
     }
 
     /// A transaction on shards over the same accounts as a transfer.
-    fn build_sharded_request(&self, kind: Kind, operation: kv::Operation, shards: u16) -> Question {
+    fn build_sharded_request(
+        &self,
+        kind: Kind,
+        operation: kv::Operation,
+        shard_count: u16,
+    ) -> Question {
         let (account_number, note) = key_number_and_value(operation);
         let accounts = Accounts {
             number: account_number,
-            banks: self.nodes,
-            shards,
+            bank_count: self.node_count,
+            shard_count,
         };
         let transaction_id = (u64::from(self.number) << 32) | (self.sequence & u64::from(u32::MAX));
         let (transaction, body) = match kind {
@@ -207,7 +214,7 @@ impl LoadClient {
     /// Classifies a response.
     pub fn outcome(&self, response: &Answer) -> Outcome {
         match self.contract {
-            _ if self.shards.is_some() => store::outcome(response),
+            _ if self.shard_count.is_some() => store::outcome(response),
             Contract::Register | Contract::ReplicatedLog => app::outcome(response),
             Contract::AtomicCommit => bank::outcome(response),
         }
@@ -231,12 +238,12 @@ impl<C> Load<C> {
     /// # Errors
     /// When the workload is invalid.
     pub fn client(&self, client_number: u32) -> Result<LoadClient, WorkloadError> {
-        let shards = self.groups.shards();
+        let shard_count = self.groups.shards();
         LoadClient::new(
             client_number,
             self.contract,
             self.nodes,
-            shards,
+            shard_count,
             &self.workload,
         )
     }

@@ -13,6 +13,7 @@ pub struct Replica {
     /// The node.
     pub node: NodeId,
     /// The site from which it is called; none for a client without a location.
+    #[doc(alias = "client_site")]
     pub from: Option<usize>,
 }
 
@@ -22,47 +23,47 @@ pub struct Replica {
 /// that clients are spread over the nodes.
 pub struct Groups {
     count: usize,
-    nodes: AtomicU16,
+    node_count: AtomicU16,
     /// Read only by `compat`, whose released methods return references into a `Groups`.
     pub(super) routers: Routers,
     shards: Option<u16>,
     /// The nearest node of each site.
     nearest_nodes: Vec<NodeId>,
     /// Clients with lower numbers are at a site. The others preload and verify data.
-    located_clients: u32,
+    located_client_count: u32,
 }
 
 impl Groups {
-    /// Creates `groups` groups, each with a replica on all `nodes` nodes.
-    pub fn new(groups: u32, nodes: u16) -> Self {
+    /// Creates `group_count` groups, each with a replica on all `node_count` nodes.
+    pub fn new(group_count: u32, node_count: u16) -> Self {
         Self {
-            count: groups as usize,
-            nodes: nodes.into(),
-            routers: Routers::new((0..groups).map(|_| NodeId(1)), nodes),
+            count: group_count as usize,
+            node_count: node_count.into(),
+            routers: Routers::new((0..group_count).map(|_| NodeId(1)), node_count),
             shards: None,
             nearest_nodes: Vec::new(),
-            located_clients: 0,
+            located_client_count: 0,
         }
     }
 
-    /// Creates `shards` shards on `nodes` nodes.
-    pub fn of_shards(shards: u16, nodes: u16) -> Self {
+    /// Creates `shard_count` shards on `node_count` nodes.
+    pub fn of_shards(shard_count: u16, node_count: u16) -> Self {
         Self {
-            count: nodes.into(),
-            nodes: nodes.into(),
-            routers: Routers::new((1..=nodes).map(NodeId), nodes),
-            shards: Some(shards),
+            count: node_count.into(),
+            node_count: node_count.into(),
+            routers: Routers::new((1..=node_count).map(NodeId), node_count),
+            shards: Some(shard_count),
             nearest_nodes: Vec::new(),
-            located_clients: 0,
+            located_client_count: 0,
         }
     }
 
-    /// Spreads `clients` clients evenly over sites, given the nearest node of each site.
+    /// Spreads `client_count` clients evenly over sites, given the nearest node of each site.
     #[must_use]
-    pub fn with_sites(mut self, nearest_nodes: &[NodeId], clients: u32) -> Self {
+    pub fn with_sites(mut self, nearest_nodes: &[NodeId], client_count: u32) -> Self {
         self.nearest_nodes = nearest_nodes.to_vec();
         self.routers.set_sites(nearest_nodes);
-        self.located_clients = clients;
+        self.located_client_count = client_count;
         self
     }
 
@@ -74,7 +75,7 @@ impl Groups {
     /// The index of a client's site, if it has one.
     pub fn site_of(&self, client: u32) -> Option<usize> {
         let site = (client as usize).checked_rem(self.nearest_nodes.len());
-        site.filter(|_| client < self.located_clients)
+        site.filter(|_| client < self.located_client_count)
     }
 
     /// The node that a client calls first, if it has a preference.
@@ -105,16 +106,17 @@ impl Groups {
 
     /// Returns the number of nodes.
     pub fn nodes(&self) -> u16 {
-        self.nodes.load(Relaxed)
+        self.node_count.load(Relaxed)
     }
 
     /// Sets the number of nodes.
-    pub fn grow(&self, nodes: u16) {
-        self.nodes.fetch_max(nodes, Relaxed);
-        self.routers.grow(nodes);
+    pub fn grow(&self, node_count: u16) {
+        self.node_count.fetch_max(node_count, Relaxed);
+        self.routers.grow(node_count);
     }
 
     /// The group that owns an operation's key. Operations without a key go to the first group.
+    #[doc(alias = "group_of")]
     pub fn of(&self, client: u32, operation: Option<&Operation>) -> usize {
         let key = match operation {
             _ if self.count() == 1 => return 0,
@@ -126,11 +128,13 @@ impl Groups {
     }
 
     /// The number of partitions that can fail independently: groups, or shards.
+    #[doc(alias = "partition_count")]
     pub fn parts(&self) -> usize {
         self.shards.map_or(self.count(), usize::from)
     }
 
     /// The partitions that a completed operation, sent to `group`, proves to be available.
+    #[doc(alias = "partitions_proven_available")]
     pub fn proven(&self, group: usize, request: &Question) -> Vec<usize> {
         match request.transaction {
             Some(transaction) => transaction.concerned().into_iter().collect(),
@@ -139,6 +143,7 @@ impl Groups {
     }
 
     /// The group to which a probe of a partition is sent.
+    #[doc(alias = "group_for_partition")]
     pub fn serving(&self, partition: usize) -> usize {
         partition % self.count()
     }

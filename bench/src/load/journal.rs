@@ -72,7 +72,8 @@ pub(super) fn read(journal: &[u8]) -> impl Iterator<Item = Option<(u32, Event)>>
             return None;
         }
         let (tag, client) = (entry.get_u8(), entry.get_u32());
-        let [intended, started, ended_at] = [(); 3].map(|()| Duration::from_nanos(entry.get_u64()));
+        let [intended, started_at, ended_at] =
+            [(); 3].map(|()| Duration::from_nanos(entry.get_u64()));
         let outcome = *OUTCOMES.get(usize::from(entry.get_u8()))?;
         let kind = match tag {
             LATE_TAG => {
@@ -80,7 +81,7 @@ pub(super) fn read(journal: &[u8]) -> impl Iterator<Item = Option<(u32, Event)>>
                     client,
                     Event::Late {
                         intended,
-                        lateness: started,
+                        lateness: started_at,
                     },
                 ));
             }
@@ -91,7 +92,7 @@ pub(super) fn read(journal: &[u8]) -> impl Iterator<Item = Option<(u32, Event)>>
         };
         let sample = Sample {
             intended,
-            started,
+            started: started_at,
             ended: ended_at,
             kind,
             outcome,
@@ -118,9 +119,9 @@ mod tests {
             timeout: ms(50),
         };
         let new_records = || RecordShards::new(window, false, 2).with_sites(2);
-        let (local, remote, replayed) =
+        let (local_records, remote_records, replayed_records) =
             (new_records(), new_records().with_journal(), new_records());
-        for records in [&local, &remote] {
+        for records in [&local_records, &remote_records] {
             for client in 0..10 {
                 let intended = ms(u64::from(client) * 7);
                 records.issue(client, intended);
@@ -142,11 +143,11 @@ mod tests {
                 );
             }
         }
-        let journal = remote.take_journal();
-        replayed.replay(&journal, 10).unwrap();
+        let journal = remote_records.take_journal();
+        replayed_records.replay(&journal, 10).unwrap();
         assert!(new_records().replay(&journal[1..], 10).is_err());
         assert!(new_records().replay(&journal, 9).is_err());
-        let [local, replayed] = [local, replayed].map(|records| {
+        let [local_figures, replayed_figures] = [local_records, replayed_records].map(|records| {
             let records = records.close();
             (
                 records.recorder().measured(),
@@ -154,7 +155,7 @@ mod tests {
                 records.retries(),
             )
         });
-        assert!(local.0.counts.done > 0 && local.2 == 8);
-        assert_eq!(local, replayed);
+        assert!(local_figures.0.counts.done > 0 && local_figures.2 == 8);
+        assert_eq!(local_figures, replayed_figures);
     }
 }

@@ -21,7 +21,7 @@ use tokio::{task::JoinSet, time::sleep};
 /// A client number that neither the load nor the preload uses, which keeps the observer's
 /// transactions unique.
 const OBSERVER_CLIENT_NUMBER: u32 = u32::MAX - 10_000;
-const READERS: u32 = 32;
+const READER_COUNT: u32 = 32;
 /// Pause between reads during the run: short enough to observe transactions at every stage, long
 /// enough to add little load.
 const READ_INTERVAL: Duration = Duration::from_millis(5);
@@ -65,6 +65,7 @@ impl ShardLiveness {
 
 /// Reports that no read succeeded during the load. The history then cannot be checked, even if all
 /// accounts are read afterwards.
+#[doc(alias = "unobserved_reason")]
 pub fn unobserved<C>(load: &Load<C>) -> Option<String> {
     let is_observed = load.records.have_reads() || load.records.changed().is_empty();
     (!is_observed).then(|| {
@@ -96,8 +97,8 @@ pub async fn read_all<C: Caller>(
         timeout,
     });
     let mut readers = JoinSet::new();
-    for reader in 1..=READERS {
-        let mut client = load.client(OBSERVER_CLIENT_NUMBER - reader)?;
+    for reader_number in 1..=READER_COUNT {
+        let mut client = load.client(OBSERVER_CLIENT_NUMBER - reader_number)?;
         client.timeout = Some(READ_TIMEOUT + load.slack);
         let (load, progress) = (Arc::clone(load), Arc::clone(&progress));
         readers.spawn(async move {

@@ -32,6 +32,7 @@ impl Default for Backlog {
 impl Backlog {
     /// A backlog of at most `capacity` operations.
     #[must_use]
+    #[doc(alias = "with_capacity")]
     pub const fn of(capacity: usize) -> Self {
         Self {
             capacity,
@@ -138,8 +139,8 @@ fn run_schedule<C: Caller>(
     for (intended_start, pool) in start_times.zip(pools.iter().cycle()) {
         // A generator on another machine runs the clients of that site, from the same schedule.
         let Some(pool) = pool else { continue };
-        let wait = intended_start.saturating_sub(load.now());
-        if stop_rx.recv_timeout(wait) != Err(RecvTimeoutError::Timeout) {
+        let time_until_start = intended_start.saturating_sub(load.now());
+        if stop_rx.recv_timeout(time_until_start) != Err(RecvTimeoutError::Timeout) {
             break;
         }
         load.records.issue(0, intended_start);
@@ -160,9 +161,9 @@ fn run_schedule<C: Caller>(
             idle_client
         };
         if let Some(client) = idle_client {
-            let work =
+            let client_future =
                 run_client_until_idle(Arc::clone(load), Arc::clone(pool), client, intended_start);
-            client_tasks.spawn_on(work, runtime);
+            client_tasks.spawn_on(client_future, runtime);
         }
         // Finished tasks are collected regularly, or they would accumulate.
         while client_tasks.try_join_next().is_some() {}
@@ -183,7 +184,7 @@ async fn run_client_until_idle<C: Caller>(
         load.perform(&mut client, intended_start).await;
         let mut pool = lock(&pool);
         match pool.queued_starts.pop_front() {
-            Some(next) => intended_start = next,
+            Some(next_start) => intended_start = next_start,
             None => {
                 pool.idle_clients.push(client);
                 return;

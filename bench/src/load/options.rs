@@ -21,6 +21,7 @@ pub struct LoadOptions {
     pub participants: Option<u16>,
     /// The share of operations that use a key of their client's site. The others use any key. Key
     /// `k` belongs to site `k % sites`.
+    #[doc(alias = "site_key_share")]
     pub site_keys: f64,
 }
 
@@ -38,38 +39,42 @@ impl Default for LoadOptions {
 /// Assigns accounts to the nodes that take part in their transfers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Participants {
-    nodes: u16,
-    count: u16,
+    node_count: u16,
+    participant_count: u16,
 }
 
 impl Participants {
-    /// Each account is on `count` consecutive nodes out of `nodes`, or on all.
+    /// Each account is on `participant_count` consecutive nodes out of `node_count`, or on all.
     #[must_use]
-    pub fn new(nodes: u16, count: Option<u16>) -> Self {
-        let count = count.map_or(nodes, |count| count.max(1).min(nodes));
-        Self { nodes, count }
+    pub fn new(node_count: u16, participant_count: Option<u16>) -> Self {
+        let participant_count =
+            participant_count.map_or(node_count, |count| count.max(1).min(node_count));
+        Self {
+            node_count,
+            participant_count,
+        }
     }
 
     /// The amount that one transfer adds to `account` at `node`, or `None` if that node takes no
     /// part. The first participant pays one unit to each of the others.
     #[must_use]
     pub fn delta(self, node: NodeId, account: u64) -> Option<i64> {
-        let nodes = u64::from(self.nodes);
-        let first_node_index = if self.count == self.nodes {
+        let node_count = u64::from(self.node_count);
+        let first_node_index = if self.participant_count == self.node_count {
             0
         } else {
-            account % nodes
+            account % node_count
         };
-        match (u64::from(node.0) + nodes - 1 - first_node_index) % nodes {
+        match (u64::from(node.0) + node_count - 1 - first_node_index) % node_count {
             // A single participant has no payee, but must still write.
-            0 if self.count > 1 => Some(1 - i64::from(self.count)),
-            position => (position < u64::from(self.count)).then_some(1),
+            0 if self.participant_count > 1 => Some(1 - i64::from(self.participant_count)),
+            position => (position < u64::from(self.participant_count)).then_some(1),
         }
     }
 
     pub(crate) fn transfer(self, account: u64, age: u64, note: Bytes) -> Operation {
-        let mut updates = Vec::with_capacity(self.count.into());
-        for node in (1..=self.nodes).map(NodeId) {
+        let mut updates = Vec::with_capacity(self.participant_count.into());
+        for node in (1..=self.node_count).map(NodeId) {
             updates.extend(self.delta(node, account).map(|delta| Update {
                 node,
                 account,
@@ -86,8 +91,9 @@ mod tests {
 
     #[test]
     fn accounts_rotate_over_the_nodes_and_transfers_create_no_money() {
-        let deltas = |count, account| {
-            [1, 2, 3, 4].map(|node| Participants::new(4, count).delta(NodeId(node), account))
+        let deltas = |participant_count, account| {
+            [1, 2, 3, 4]
+                .map(|node| Participants::new(4, participant_count).delta(NodeId(node), account))
         };
         assert_eq!(deltas(None, 7), [-3, 1, 1, 1].map(Some));
         assert_eq!(deltas(Some(2), 1), [None, Some(-1), Some(1), None]);

@@ -314,10 +314,10 @@ fn longer_outage(first: Away, second: Away) -> Away {
 
 impl Outages {
     /// No fault has taken effect yet.
-    pub fn new(fault_count: usize, groups: usize) -> Self {
+    pub fn new(fault_count: usize, group_count: usize) -> Self {
         let observations = FaultObservations {
             times: FaultTimes::default(),
-            writes: vec![GroupActivity::default(); groups],
+            writes: vec![GroupActivity::default(); group_count],
             has_client_writes: false,
             other_traffic: Vec::new(),
         };
@@ -340,6 +340,7 @@ impl Outages {
 
     /// Records the start of a fault with delayed effect. Call [`struck`](Self::struck) once it has
     /// taken effect.
+    #[doc(alias = "record_fault_start")]
     pub fn begins(&self, fault_index: usize, now: Duration) {
         let mut observations = self.lock();
         mark_next_fault(&mut observations, now);
@@ -347,6 +348,7 @@ impl Outages {
     }
 
     /// A fault has taken effect.
+    #[doc(alias = "record_fault_effect")]
     pub fn struck(&self, fault_index: usize, now: Duration) {
         let mut observations = self.lock();
         if observations[fault_index].times.armed_at.is_none() {
@@ -372,6 +374,7 @@ impl Outages {
     }
 
     /// A group has completed a write of a measured client.
+    #[doc(alias = "record_write_success")]
     pub fn done(&self, group: usize, started_at: Duration, ended_at: Duration) {
         self.record(Traffic::WRITES, group, (started_at, ended_at), true);
     }
@@ -385,11 +388,13 @@ impl Outages {
 
     /// Records that a client gave up a write, or that a coordinator aborted it because other
     /// nodes did not respond.
+    #[doc(alias = "record_write_failure")]
     pub fn undone(&self, group: usize, started_at: Duration, ended_at: Duration) {
         self.record(Traffic::WRITES, group, (started_at, ended_at), false);
     }
 
     /// The groups that have not served since a fault.
+    #[doc(alias = "unavailable_groups")]
     pub fn waiting(&self, fault_index: usize) -> Vec<usize> {
         let observations = self.lock();
         let groups = observations[fault_index].writes.iter().enumerate();
@@ -398,6 +403,7 @@ impl Outages {
     }
 
     /// Whether service has come back since a fault.
+    #[doc(alias = "has_recovered")]
     pub fn is_back(&self, fault_index: usize) -> bool {
         let observations = self.lock();
         let mut groups = observations[fault_index].writes.iter();
@@ -406,6 +412,7 @@ impl Outages {
 
     /// The longer of the outages of writes and reads that a fault caused; `None` if either had not
     /// ended by the end of the run.
+    #[doc(alias = "outage")]
     pub fn away(&self, fault_index: usize) -> Option<Away> {
         let observations = &self.lock()[fault_index];
         let write_outage = observations.outage(Traffic::WRITES)?;
@@ -458,8 +465,8 @@ impl Outages {
     pub fn nodes_recovered(&self, fault_index: usize) -> Option<Duration> {
         let FaultObservations { times, writes, .. } = &self.lock()[fault_index];
         let injected_at = times.injected_at.filter(|_| times.armed_at.is_none())?;
-        let recovered_at = writes.iter().try_fold(injected_at, |last, group| {
-            Some(last.max(group.recovered_at?))
+        let recovered_at = writes.iter().try_fold(injected_at, |latest, group| {
+            Some(latest.max(group.recovered_at?))
         })?;
         Some(recovered_at - injected_at)
     }
@@ -477,8 +484,8 @@ fn mark_next_fault(all_observations: &mut [FaultObservations], now: Duration) {
     let fault_times = all_observations
         .iter_mut()
         .map(|observations| &mut observations.times);
-    for earlier in fault_times.filter(|fault_times| fault_times.injected_at.is_some()) {
-        earlier.next_fault_at.get_or_insert(now);
+    for earlier_times in fault_times.filter(|fault_times| fault_times.injected_at.is_some()) {
+        earlier_times.next_fault_at.get_or_insert(now);
     }
 }
 

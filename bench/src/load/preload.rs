@@ -57,6 +57,7 @@ pub fn is_needed<C>(load: &Load<C>) -> bool {
 ///
 /// # Errors
 /// If the nodes would always reject such an operation, with their reason.
+#[doc(alias = "try_payload_size")]
 pub async fn trial<C: Caller>(load: &Load<C>) -> anyhow::Result<()> {
     let mut client = load.client(u32::MAX - 1)?;
     load.open(&mut client).await;
@@ -72,6 +73,7 @@ pub async fn trial<C: Caller>(load: &Load<C>) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If a write is permanently rejected, or the preload is too slow.
+#[doc(alias = "preload_keys")]
 pub async fn fill<C: Caller>(
     load: &Arc<Load<C>>,
     mut on_progress: impl FnMut(u64),
@@ -81,9 +83,9 @@ pub async fn fill<C: Caller>(
     let writer_count = writer_count.min(total_keys as usize) as u32;
     let (next_key, written_keys) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let mut writers = JoinSet::new();
-    for number in 0..writer_count {
+    for writer_index in 0..writer_count {
         // Use client numbers that no measured client has, so that values stay unique.
-        let mut client = load.client(u32::MAX - 2 - number)?;
+        let mut client = load.client(u32::MAX - 2 - writer_index)?;
         client.timeout = Some(WRITE_TIMEOUT);
         let (load, next_key) = (Arc::clone(load), Arc::clone(&next_key));
         let written_keys = Arc::clone(&written_keys);

@@ -55,6 +55,7 @@ pub async fn probe<C: Caller>(load: Arc<Load<C>>, fault_index: usize) {
 }
 
 /// Whether the cluster is serving: in every group and shard, some node completes an operation.
+#[doc(alias = "is_serving")]
 pub async fn serves<C: Caller>(load: &Arc<Load<C>>) -> bool {
     let mut probes = JoinSet::new();
     for partition in 0..load.groups.parts() {
@@ -75,7 +76,11 @@ pub async fn serves<C: Caller>(load: &Arc<Load<C>>) -> bool {
             false
         });
     }
-    probes.join_all().await.into_iter().all(|served| served)
+    probes
+        .join_all()
+        .await
+        .into_iter()
+        .all(|is_served| is_served)
 }
 
 /// One operation on a key that no client uses, so that it disturbs no client and is not in the history.
@@ -92,8 +97,8 @@ async fn probe_once<C: Caller>(
         payload: 16,
         seed: 0,
     };
-    let shards = load.groups.shards();
-    let client = LoadClient::new(u32::MAX, load.contract, load.nodes, shards, &workload);
+    let shard_count = load.groups.shards();
+    let client = LoadClient::new(u32::MAX, load.contract, load.nodes, shard_count, &workload);
     let Ok(mut client) = client else {
         return false;
     };

@@ -42,6 +42,7 @@ pub struct Transfers {
     /// Certainly executed.
     pub done: u64,
     /// Possibly executed.
+    #[doc(alias = "uncertain")]
     pub open: u64,
     /// The same two numbers of transfers for each account. Counted for the checker only.
     pub accounts: BTreeMap<u64, (u64, u64)>,
@@ -53,7 +54,7 @@ pub struct ClientRecords {
     breakdown: Breakdown,
     transfers: Transfers,
     /// Measured reads that returned no value.
-    empty_reads: u64,
+    empty_read_count: u64,
     retries: u64,
     history: Option<Vec<Entry>>,
     /// The history of transactions on shards.
@@ -68,7 +69,7 @@ impl ClientRecords {
             recorder: Recorder::new(window),
             breakdown: Breakdown::new(window, 0),
             transfers: Transfers::default(),
-            empty_reads: 0,
+            empty_read_count: 0,
             retries: 0,
             history: record_history.then(Vec::new),
             transactions: record_history.then(Vec::new),
@@ -92,8 +93,9 @@ impl ClientRecords {
     }
 
     /// Measured reads that found no value.
+    #[doc(alias = "empty_read_count")]
     pub const fn found_nothing(&self) -> u64 {
-        self.empty_reads
+        self.empty_read_count
     }
 
     /// Attempts that were aborted within the measured time without ending their operation.
@@ -109,13 +111,13 @@ impl ClientRecords {
     /// Describes the responses that cannot be decoded, if there are any.
     pub fn unreadable(&self) -> Option<String> {
         let entries = self.history.iter().flatten();
-        let mut unreadable = entries.filter(|entry| entry.is_unreadable());
-        let first = unreadable.next()?;
+        let mut unreadable_entries = entries.filter(|entry| entry.is_unreadable());
+        let first_entry = unreadable_entries.next()?;
         Some(format!(
             "{} responses are not results of key-value operations; the first went to client {} for {:?}",
-            1 + unreadable.count(),
-            first.client,
-            first.operation
+            1 + unreadable_entries.count(),
+            first_entry.client,
+            first_entry.operation
         ))
     }
 
@@ -171,7 +173,7 @@ impl ClientRecords {
         self.transfers.open += uncertain;
         let window = self.recorder.window();
         let is_measured = sample.intended >= window.warmup && sample.intended < window.end();
-        self.empty_reads += u64::from(is_measured && is_empty);
+        self.empty_read_count += u64::from(is_measured && is_empty);
     }
 
     /// Records for the checker: the operation, its start and end, and its outcome.
@@ -212,20 +214,20 @@ pub struct RecordShards {
 
 impl RecordShards {
     /// Creates empty record shards.
-    pub fn new(window: Window, record_history: bool, shards: usize) -> Self {
-        let records = |_| Mutex::new(ClientRecords::new(window, record_history));
+    pub fn new(window: Window, record_history: bool, shard_count: usize) -> Self {
+        let new_shard = |_| Mutex::new(ClientRecords::new(window, record_history));
         Self {
-            shards: (0..shards.max(1)).map(records).collect(),
+            shards: (0..shard_count.max(1)).map(new_shard).collect(),
             records_history: record_history,
         }
     }
 
     /// Also records latencies by site. Client `i` is at site `i % sites`.
     #[must_use]
-    pub fn with_sites(mut self, sites: usize) -> Self {
+    pub fn with_sites(mut self, site_count: usize) -> Self {
         for shard in &mut self.shards {
             let records = shard.get_mut().unwrap_or_else(PoisonError::into_inner);
-            records.breakdown = Breakdown::new(*records.recorder.window(), sites);
+            records.breakdown = Breakdown::new(*records.recorder.window(), site_count);
         }
         self
     }
@@ -241,18 +243,18 @@ impl RecordShards {
 
     /// Removes and returns the journal.
     pub fn take_journal(&self) -> Vec<u8> {
-        let shards = 0..self.shards.len() as u32;
-        let parts = shards.filter_map(|index| self.shard(index).journal.take());
-        parts.collect::<Vec<_>>().concat()
+        let shard_indexes = 0..self.shards.len() as u32;
+        let shard_journals = shard_indexes.filter_map(|index| self.shard(index).journal.take());
+        shard_journals.collect::<Vec<_>>().concat()
     }
 
-    /// Records the operations in the journal of another process. The load has `clients` clients.
+    /// Records the operations in the journal of another process. The load has `client_count` clients.
     ///
     /// # Errors
     /// When the journal is damaged.
-    pub fn replay(&self, journal: &[u8], clients: u32) -> anyhow::Result<()> {
+    pub fn replay(&self, journal: &[u8], client_count: u32) -> anyhow::Result<()> {
         for entry in journal::read(journal) {
-            let Some((client, event)) = entry.filter(|(client, _)| *client < clients) else {
+            let Some((client, event)) = entry.filter(|(client, _)| *client < client_count) else {
                 anyhow::bail!("the journal of operations is damaged");
             };
             if let Event::Ended { sample, .. } = event {
@@ -269,6 +271,7 @@ impl RecordShards {
     }
 
     /// Records that a client was idle at `intended`, but started the operation late by `lateness`.
+    #[doc(alias = "record_lateness")]
     pub fn late(&self, client: u32, intended: Duration, lateness: Duration) {
         self.shard(client)
             .record(client, Event::Late { intended, lateness });
@@ -293,6 +296,7 @@ impl RecordShards {
     }
 
     /// Records a preload write or a final read, for the checker only.
+    #[doc(alias = "record_in_history")]
     pub fn remember(
         &self,
         client: u32,
@@ -306,6 +310,7 @@ impl RecordShards {
     }
 
     /// Records the outcome of a transfer, for the checker only.
+    #[doc(alias = "record_transfer")]
     pub fn transferred(&self, client: u32, account: u64, outcome: Outcome) {
         let counts = execution_counts(outcome);
         if self.records_history && counts != (0, 0) {
@@ -316,6 +321,7 @@ impl RecordShards {
 
     /// Records the outcome of a transaction on shards, for the checker only. Ignores other
     /// operations.
+    #[doc(alias = "record_transaction")]
     pub fn transacted(
         &self,
         client: u32,
@@ -337,6 +343,7 @@ impl RecordShards {
     }
 
     /// All keys that may have been written.
+    #[doc(alias = "written_keys")]
     pub fn written(&self) -> BTreeSet<Bytes> {
         let mut written_keys = BTreeSet::new();
         for records in &self.shards {
@@ -353,6 +360,7 @@ impl RecordShards {
     }
 
     /// The numbers of all accounts that transactions may have changed.
+    #[doc(alias = "changed_accounts")]
     pub fn changed(&self) -> BTreeSet<u64> {
         let mut changed_accounts = BTreeSet::new();
         for records in &self.shards {
@@ -373,35 +381,42 @@ impl RecordShards {
     }
 
     /// Merges the records of all clients.
+    #[doc(alias = "merge")]
     pub fn close(self) -> ClientRecords {
         let mut shards = self
             .shards
             .into_iter()
             .map(|records| records.into_inner().unwrap_or_else(PoisonError::into_inner));
-        let mut merged = shards.next().expect("there is at least one shard");
+        let mut merged_records = shards.next().expect("there is at least one shard");
         for records in shards {
-            merged.recorder.merge(&records.recorder);
-            merged.breakdown.merge(&records.breakdown);
-            merged.transfers.done += records.transfers.done;
-            merged.transfers.open += records.transfers.open;
+            merged_records.recorder.merge(&records.recorder);
+            merged_records.breakdown.merge(&records.breakdown);
+            merged_records.transfers.done += records.transfers.done;
+            merged_records.transfers.open += records.transfers.open;
             for (account, counts) in records.transfers.accounts {
                 add_counts(
-                    merged.transfers.accounts.entry(account).or_default(),
+                    merged_records
+                        .transfers
+                        .accounts
+                        .entry(account)
+                        .or_default(),
                     counts,
                 );
             }
-            merged.empty_reads += records.empty_reads;
-            merged.retries += records.retries;
-            if let (Some(merged), Some(additional)) = (&mut merged.history, records.history) {
-                merged.extend(additional);
-            }
-            if let (Some(merged), Some(additional)) =
-                (&mut merged.transactions, records.transactions)
+            merged_records.empty_read_count += records.empty_read_count;
+            merged_records.retries += records.retries;
+            if let (Some(merged_entries), Some(shard_entries)) =
+                (&mut merged_records.history, records.history)
             {
-                merged.extend(additional);
+                merged_entries.extend(shard_entries);
+            }
+            if let (Some(merged_entries), Some(shard_entries)) =
+                (&mut merged_records.transactions, records.transactions)
+            {
+                merged_entries.extend(shard_entries);
             }
         }
-        merged
+        merged_records
     }
 
     fn shard(&self, client: u32) -> MutexGuard<'_, ClientRecords> {

@@ -64,8 +64,8 @@ pub async fn read_written<C: Caller>(
     // would all queue until they time out.
     let concurrency = load.clients.max(MIN_READERS) as usize;
     let concurrency = concurrency.min(max_in_flight(load.workload.payload));
-    for reader in 0..concurrency.min(key_count) {
-        let mut client = load.client(FIRST_READER_NUMBER - reader as u32)?;
+    for reader_index in 0..concurrency.min(key_count) {
+        let mut client = load.client(FIRST_READER_NUMBER - reader_index as u32)?;
         let attempt_timeout = load.slack
             + if client.keeps_session() {
                 LOG_ATTEMPT_TIMEOUT

@@ -23,8 +23,8 @@ const BANKS_MAX: u64 = 32;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Accounts {
     pub number: u64,
-    pub banks: u16,
-    pub shards: u16,
+    pub bank_count: u16,
+    pub shard_count: u16,
 }
 
 /// One transaction, for the checker.
@@ -38,13 +38,13 @@ pub struct Transaction {
 
 impl Accounts {
     fn keys(self) -> impl Iterator<Item = Bytes> {
-        (0..self.banks).map(move |bank| key(self.number, bank))
+        (0..self.bank_count).map(move |bank| key(self.number, bank))
     }
 
     /// The zero-based indexes of the shards that hold these accounts.
     fn shard_indexes(self) -> SortedSet<usize> {
         self.keys()
-            .map(|key| shard_index(&key, self.shards))
+            .map(|key| shard_index(&key, self.shard_count))
             .collect()
     }
 
@@ -56,36 +56,36 @@ impl Accounts {
             value: value.clone(),
         });
         // Put the note on the first account's shard, so that it involves no additional shard.
-        let shard = shard_index(&key(self.number, 0), self.shards);
+        let shard = shard_index(&key(self.number, 0), self.shard_count);
         let note_step = Step::Put {
-            key: non_account_key_on_shard(shard, self.number, self.shards),
+            key: non_account_key_on_shard(shard, self.number, self.shard_count),
             value: note,
         };
         let steps = append_steps.chain([note_step]).collect();
-        let change = Transaction {
+        let transaction = Transaction {
             element,
             accounts: self,
             is_read_only: false,
         };
-        (change, encode(&Operation::Transact { steps }))
+        (transaction, encode(&Operation::Transact { steps }))
     }
 
     /// Returns a transaction that reads all accounts atomically, and its encoded body.
     pub(super) fn read_transaction(self, element: u64) -> (Transaction, Bytes) {
         let keys = self.keys().collect();
-        let read = Transaction {
+        let transaction = Transaction {
             element,
             accounts: self,
             is_read_only: true,
         };
-        (read, encode(&Operation::Read { keys }))
+        (transaction, encode(&Operation::Read { keys }))
     }
 }
 
 /// Returns a transaction on one shard (zero-based) that touches no client's accounts.
-pub(super) fn probe(shard: usize, shards: u16) -> Bytes {
+pub(super) fn probe(shard: usize, shard_count: u16) -> Bytes {
     let step = Step::Put {
-        key: non_account_key_on_shard(shard, u64::MAX, shards),
+        key: non_account_key_on_shard(shard, u64::MAX, shard_count),
         value: Bytes::new(),
     };
     encode(&Operation::Transact { steps: vec![step] })
@@ -98,14 +98,14 @@ fn key(account_number: u64, bank: u16) -> Bytes {
 }
 
 /// A key on this shard that is not an account.
-fn non_account_key_on_shard(shard: usize, account_number: u64, shards: u16) -> Bytes {
-    let keys = (BANKS_MAX as u16..).map(|extra| key(account_number, extra));
-    let mut shard_keys = keys.filter(|key| shard_index(key, shards) == shard);
+fn non_account_key_on_shard(shard: usize, account_number: u64, shard_count: u16) -> Bytes {
+    let keys = (BANKS_MAX as u16..).map(|unused_bank| key(account_number, unused_bank));
+    let mut shard_keys = keys.filter(|key| shard_index(key, shard_count) == shard);
     shard_keys.next().expect("a hash reaches every shard")
 }
 
-fn shard_index(key: &[u8], shards: u16) -> usize {
-    usize::from(shard_of(key, shards).0) - 1
+fn shard_index(key: &[u8], shard_count: u16) -> usize {
+    usize::from(shard_of(key, shard_count).0) - 1
 }
 
 /// Classifies a response.
@@ -123,6 +123,7 @@ pub(super) fn outcome(response: &Answer) -> Outcome {
 
 impl Transaction {
     /// The zero-based indexes of the shards that the transaction touches.
+    #[doc(alias = "shard_indexes")]
     pub fn concerned(self) -> SortedSet<usize> {
         self.accounts.shard_indexes()
     }
@@ -140,8 +141,10 @@ impl Transaction {
             Outcome::Timeout | Outcome::Unknown if !self.is_read_only => false,
             _ => return None,
         };
-        let Accounts { number, banks, .. } = self.accounts;
-        let accounts = (0..u64::from(banks)).map(|bank| number * BANKS_MAX + bank);
+        let Accounts {
+            number, bank_count, ..
+        } = self.accounts;
+        let accounts = (0..u64::from(bank_count)).map(|bank| number * BANKS_MAX + bank);
         let (appended, read) = match self.is_read_only {
             false => (accounts.collect(), Vec::new()),
             true => (
@@ -186,8 +189,8 @@ mod tests {
 
     const ACCOUNTS: Accounts = Accounts {
         number: 5,
-        banks: 3,
-        shards: 4,
+        bank_count: 3,
+        shard_count: 4,
     };
 
     #[test]
@@ -220,24 +223,30 @@ mod tests {
     #[test]
     fn history_includes_every_transaction_that_may_have_taken_effect() {
         let times = (Time::from_nanos(1), Time::from_nanos(2));
-        let (change, _) = ACCOUNTS.append_transaction(7, Bytes::new());
-        let (read, _) = ACCOUNTS.read_transaction(8);
-        let timed_out_entry = change.entry(times, Outcome::Timeout, None);
+        let (append_transaction, _) = ACCOUNTS.append_transaction(7, Bytes::new());
+        let (read_transaction, _) = ACCOUNTS.read_transaction(8);
+        let timed_out_entry = append_transaction.entry(times, Outcome::Timeout, None);
         let timed_out_entry = timed_out_entry.expect("it may have taken effect");
         assert_eq!(
             (timed_out_entry.returned, &timed_out_entry.appended[..]),
             (None, &[160, 161, 162][..])
         );
-        assert_eq!(change.entry(times, Outcome::Aborted, None), None);
-        assert_eq!(read.entry(times, Outcome::Timeout, None), None);
+        assert_eq!(
+            append_transaction.entry(times, Outcome::Aborted, None),
+            None
+        );
+        assert_eq!(read_transaction.entry(times, Outcome::Timeout, None), None);
         let item = |value: &[u64]| store::Item {
             version: None,
             value: Some(value.iter().flat_map(|e| e.to_le_bytes()).collect()),
         };
         let items = vec![item(&[7, 9]), store::Item::default(), item(&[7])];
         let response = Answer::Done(encode(&store::Outcome::Values { items }));
-        let read = read.entry(times, Outcome::Done, Some(&response));
-        let read = read.expect("the read has a response").read;
-        assert_eq!(read, [(160, vec![7, 9]), (161, vec![]), (162, vec![7])]);
+        let read_entry = read_transaction.entry(times, Outcome::Done, Some(&response));
+        let read_accounts = read_entry.expect("the read has a response").read;
+        assert_eq!(
+            read_accounts,
+            [(160, vec![7, 9]), (161, vec![]), (162, vec![7])]
+        );
     }
 }

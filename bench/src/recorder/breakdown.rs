@@ -28,9 +28,9 @@ impl Breakdown {
     /// The resolution of [`progress`](Self::progress).
     pub const STEP: Duration = Duration::from_millis(50);
 
-    /// An empty record for clients that are spread over `sites` sites, or have no location if zero.
-    pub(crate) fn new(window: Window, sites: usize) -> Self {
-        let site = |_| SiteTimes {
+    /// An empty record for clients that are spread over `site_count` sites, or have no location if zero.
+    pub(crate) fn new(window: Window, site_count: usize) -> Self {
+        let new_site_times = |_| SiteTimes {
             reads: LatencyHistogram::up_to(window.timeout),
             writes: LatencyHistogram::up_to(window.timeout),
         };
@@ -42,7 +42,7 @@ impl Breakdown {
                 0;
                 (window.measured.as_millis() / Self::STEP.as_millis()) as usize
             ],
-            sites: (0..sites).map(site).collect(),
+            sites: (0..site_count).map(new_site_times).collect(),
         }
     }
 
@@ -56,11 +56,11 @@ impl Breakdown {
             self.completed_by_client[client] += 1;
             let ms = self.window.clamp(sample.ended).as_millis() as usize;
             self.active_ms[ms / 64] |= 1 << (ms % 64);
-            if let Some(step) = self
+            if let Some(step_count) = self
                 .completed_by_step
                 .get_mut(ms / Self::STEP.as_millis() as usize)
             {
-                *step += 1;
+                *step_count += 1;
             }
         }
         if let Some((response_time, site)) = response_time.zip(client.checked_rem(self.sites.len()))
@@ -74,11 +74,11 @@ impl Breakdown {
 
     /// Adds the record of another worker of the same run.
     pub(crate) fn merge(&mut self, other: &Self) {
-        let clients = self
+        let client_count = self
             .completed_by_client
             .len()
             .max(other.completed_by_client.len());
-        self.completed_by_client.resize(clients, 0);
+        self.completed_by_client.resize(client_count, 0);
         for (ours, theirs) in self
             .completed_by_client
             .iter_mut()
@@ -122,16 +122,17 @@ impl Breakdown {
         Duration::from_millis(longest_ms as u64)
     }
 
-    /// Jain's fairness index, (Σx)² / (n·Σx²), of the operations that each of `clients` clients
+    /// Jain's fairness index, (Σx)² / (n·Σx²), of the operations that each of `client_count` clients
     /// completed. None if no operation completed.
     #[must_use]
-    pub fn fairness(&self, clients: u32) -> Option<f64> {
+    pub fn fairness(&self, client_count: u32) -> Option<f64> {
         let counts = || self.completed_by_client.iter().map(|count| *count as f64);
         let (sum, sum_of_squares): (f64, f64) = (counts().sum(), counts().map(|x| x * x).sum());
-        (sum > 0.0).then(|| sum * sum / (f64::from(clients) * sum_of_squares))
+        (sum > 0.0).then(|| sum * sum / (f64::from(client_count) * sum_of_squares))
     }
 
     /// Fills in the latencies of the sites.
+    #[doc(alias = "fill_site_latencies")]
     pub fn fill(&self, sites: &mut [Site]) {
         for (site, times) in sites.iter_mut().zip(&self.sites) {
             let mut merged = times.reads.clone();
@@ -154,8 +155,8 @@ mod tests {
     };
 
     /// Records `(client, end in ms, outcome)` in turn by two workers. Client `i` takes `i + 1` ms.
-    fn breakdown_of(sites: usize, operations: &[(u32, u64, Outcome)]) -> Breakdown {
-        let mut workers = [0, 1].map(|_| Breakdown::new(WINDOW, sites));
+    fn breakdown_of(site_count: usize, operations: &[(u32, u64, Outcome)]) -> Breakdown {
+        let mut workers = [0, 1].map(|_| Breakdown::new(WINDOW, site_count));
         for (index, (client, ended_at, outcome)) in operations.iter().copied().enumerate() {
             let latency = Duration::from_millis(u64::from(client) + 1);
             let ended_at = Duration::from_millis(ended_at);
@@ -175,13 +176,14 @@ mod tests {
 
     #[test]
     fn only_completed_operations_end_a_stall_and_the_edges_count() {
-        let stall = |operations: &[_]| breakdown_of(0, operations).longest_stall().as_millis();
+        let longest_stall_ms =
+            |operations: &[_]| breakdown_of(0, operations).longest_stall().as_millis();
         let (done, aborted) = (Outcome::Done, Outcome::Aborted);
-        assert_eq!(stall(&[]), 1_000);
-        assert_eq!(stall(&[(0, 50, done), (0, 600, aborted)]), 1_000);
-        assert_eq!(stall(&[(0, 200, done), (1, 900, done)]), 700);
-        assert_eq!(stall(&[(0, 200, done), (1, 300, done)]), 800);
-        assert_eq!(stall(&[(0, 1_000, done)]), 900);
+        assert_eq!(longest_stall_ms(&[]), 1_000);
+        assert_eq!(longest_stall_ms(&[(0, 50, done), (0, 600, aborted)]), 1_000);
+        assert_eq!(longest_stall_ms(&[(0, 200, done), (1, 900, done)]), 700);
+        assert_eq!(longest_stall_ms(&[(0, 200, done), (1, 300, done)]), 800);
+        assert_eq!(longest_stall_ms(&[(0, 1_000, done)]), 900);
     }
 
     #[test]
@@ -202,11 +204,14 @@ mod tests {
         let operations = [0, 1, 2].map(|client| (client, 200, Outcome::Done));
         let mut sites = [Site::default(), Site::default()];
         breakdown_of(2, &operations).fill(&mut sites);
-        let max = |site: &Site| {
+        let max_latencies = |site: &Site| {
             [site.latency_us, site.reads_us, site.writes_us].map(|times| Some(times?.max))
         };
-        assert_eq!(max(&sites[0]), [Some(3_000), Some(3_000), Some(1_000)]);
-        assert_eq!(max(&sites[1]), [Some(2_000), None, Some(2_000)]);
+        assert_eq!(
+            max_latencies(&sites[0]),
+            [Some(3_000), Some(3_000), Some(1_000)]
+        );
+        assert_eq!(max_latencies(&sites[1]), [Some(2_000), None, Some(2_000)]);
     }
 
     #[test]

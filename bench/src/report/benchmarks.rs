@@ -53,7 +53,7 @@ struct Measurement {
     /// The typical time of one iteration.
     nanoseconds: f64,
     /// Operations in one iteration.
-    operations: f64,
+    operation_count: f64,
 }
 
 /// A result and its position in the tables.
@@ -85,53 +85,77 @@ fn collect_measurements(directory: &Path, since: SystemTime, measurements: &mut 
 
 fn read_measurement(directory: &Path, since: SystemTime) -> Option<Measurement> {
     let estimates_path = directory.join("estimates.json");
-    let modified = fs::metadata(&estimates_path).ok()?.modified().ok()?;
+    let modified_at = fs::metadata(&estimates_path).ok()?.modified().ok()?;
     // A result from the future was saved before the clock was set back, or on another machine.
-    if !(since..SystemTime::now() + CLOCK_SKEW).contains(&modified) {
+    if !(since..SystemTime::now() + CLOCK_SKEW).contains(&modified_at) {
         return None;
     }
-    let parse = |file: &Path| serde_json::from_slice::<Value>(&fs::read(file).ok()?).ok();
+    let read_json = |file: &Path| serde_json::from_slice::<Value>(&fs::read(file).ok()?).ok();
     let (estimates, benchmark) = (
-        parse(&estimates_path)?,
-        parse(&directory.join("benchmark.json"))?,
+        read_json(&estimates_path)?,
+        read_json(&directory.join("benchmark.json"))?,
     );
     // Criterion prints the slope where it has one, and otherwise the mean.
     let estimate = |name: &str| estimates[name]["point_estimate"].as_f64();
     Some(Measurement {
         id: benchmark["full_id"].as_str()?.to_owned(),
         nanoseconds: estimate("slope").or_else(|| estimate("mean"))?,
-        operations: benchmark["throughput"]["Elements"].as_f64().unwrap_or(1.0),
+        operation_count: benchmark["throughput"]["Elements"].as_f64().unwrap_or(1.0),
     })
 }
 
 /// None for benchmarks that compare no algorithms, such as those of the storage.
 fn to_cell(measurement: &Measurement) -> Option<Cell> {
-    let rate = format_thousands(measurement.operations * 1e9 / measurement.nanoseconds);
-    let time = micros(measurement.nanoseconds / 1e3);
-    let parts: Vec<&str> = measurement.id.split('/').collect();
-    let (table_index, kind_index, row, algorithm, text) = match parts[..] {
-        ["in_memory", algorithm, _] => (0, 0, "writes, protocol only".to_owned(), algorithm, rate),
-        ["in_process", algorithm, _] => (0, 1, "writes, with runtime".to_owned(), algorithm, rate),
+    let rate_text = format_thousands(measurement.operation_count * 1e9 / measurement.nanoseconds);
+    let time_text = micros(measurement.nanoseconds / 1e3);
+    let id_parts: Vec<&str> = measurement.id.split('/').collect();
+    let (table_index, kind_index, kind_label, algorithm, text) = match id_parts[..] {
+        ["in_memory", algorithm, _] => (
+            0,
+            0,
+            "writes, protocol only".to_owned(),
+            algorithm,
+            rate_text,
+        ),
+        ["in_process", algorithm, _] => (
+            0,
+            1,
+            "writes, with runtime".to_owned(),
+            algorithm,
+            rate_text,
+        ),
         ["reads", algorithm, _] => match algorithm.strip_suffix("-lease") {
-            None => (0, 2, "reads".to_owned(), algorithm, rate),
-            Some(algorithm) => (0, 3, "lease reads".to_owned(), algorithm, rate),
+            None => (0, 2, "reads".to_owned(), algorithm, rate_text),
+            Some(algorithm) => (0, 3, "lease reads".to_owned(), algorithm, rate_text),
         },
-        ["virtual", algorithm, _] => (1, 0, "simulated 1 ms links".to_owned(), algorithm, time),
-        ["quic", algorithm, _] => (1, 1, "QUIC on loopback, fsync".to_owned(), algorithm, time),
-        ["hot_key", algorithm, _] => (2, 0, "one hot key".to_owned(), algorithm, rate + " /s"),
+        ["virtual", algorithm, _] => (
+            1,
+            0,
+            "simulated 1 ms links".to_owned(),
+            algorithm,
+            time_text,
+        ),
+        ["quic", algorithm, _] => (
+            1,
+            1,
+            "QUIC on loopback, fsync".to_owned(),
+            algorithm,
+            time_text,
+        ),
+        ["hot_key", algorithm, _] => (2, 0, "one hot key".to_owned(), algorithm, rate_text + " /s"),
         ["locks", policy, _, algorithm] => {
-            let row = format!("simulated locks, {policy}");
-            (2, 1, row, algorithm, rate + " /s")
+            let kind_label = format!("simulated locks, {policy}");
+            (2, 1, kind_label, algorithm, rate_text + " /s")
         }
         ["livelock", policy, _] => {
-            let row = format!("simulated duel, back-off {policy}");
-            (2, 2, row, "paxos", time)
+            let kind_label = format!("simulated duel, back-off {policy}");
+            (2, 2, kind_label, "paxos", time_text)
         }
         _ => return None,
     };
-    let mut label_parts = vec![row.clone()];
+    let mut label_parts = vec![kind_label.clone()];
     let mut parameter_values = Vec::new();
-    for parameter in parts[2].split('_') {
+    for parameter in id_parts[2].split('_') {
         let (name, value) = parameter.split_at(parameter.find(|c: char| c.is_ascii_digit())?);
         parameter_values.push((value.parse::<f64>().ok()? * 1e3) as u64);
         label_parts.push(match name {
@@ -145,7 +169,7 @@ fn to_cell(measurement: &Measurement) -> Option<Cell> {
     }
     Some(Cell {
         table_index,
-        sort_key: (kind_index, row, parameter_values),
+        sort_key: (kind_index, kind_label, parameter_values),
         row_label: label_parts.join(", "),
         algorithm: algorithm.to_owned(),
         text,
@@ -183,8 +207,8 @@ fn render(measurements: &[Measurement]) -> String {
 
 fn render_table(cells: &[&Cell]) -> String {
     let mut algorithms: Vec<&str> = cells.iter().map(|cell| cell.algorithm.as_str()).collect();
-    let position = |name: &str| COLUMN_ORDER.iter().position(|candidate| *candidate == name);
-    algorithms.sort_by_key(|name| (position(name).unwrap_or(COLUMN_ORDER.len()), *name));
+    let column_position = |name: &str| COLUMN_ORDER.iter().position(|candidate| *candidate == name);
+    algorithms.sort_by_key(|name| (column_position(name).unwrap_or(COLUMN_ORDER.len()), *name));
     algorithms.dedup();
     let header = ["benchmark"].into_iter().chain(algorithms.iter().copied());
     let mut rows = Vec::new();

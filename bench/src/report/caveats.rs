@@ -61,7 +61,7 @@ impl Run {
             .iter()
             .filter(|bucket| bucket.first_rank > CACHED_KEYS);
         let miss_probability: f64 = uncached_buckets
-            .map(|bucket| bucket.keys * bucket.probability)
+            .map(|bucket| bucket.key_count * bucket.probability)
             .sum();
         if self.preloaded || self.read_ratio > 0.0 {
             // Every key is written before a run with reads.
@@ -69,9 +69,10 @@ impl Run {
         }
         // The first write of a key needs no read, and nothing is evicted until the cache is full.
         let keys_used = |operations: f64| -> f64 {
-            let used =
-                |bucket: &Bucket| bucket.keys * (1.0 - (1.0 - bucket.probability).powf(operations));
-            buckets.iter().map(used).sum()
+            let keys_used_in = |bucket: &Bucket| {
+                bucket.key_count * (1.0 - (1.0 - bucket.probability).powf(operations))
+            };
+            buckets.iter().map(keys_used_in).sum()
         };
         let (keys_after_warmup, keys_after_run) = (
             keys_used(warmup_operations),
@@ -89,27 +90,27 @@ impl Run {
 struct Bucket {
     /// The rank of the most popular key, from 1.
     first_rank: f64,
-    keys: f64,
+    key_count: f64,
     /// The probability that an operation picks one given key.
     probability: f64,
 }
 
 /// A Zipf distribution in buckets that grow by 5 %, so that 100 million keys take few steps.
-fn zipf_buckets(keys: f64, exponent: f64) -> Vec<Bucket> {
+fn zipf_buckets(total_keys: f64, exponent: f64) -> Vec<Bucket> {
     let mut buckets = Vec::new();
     let mut first_rank = 1.0;
-    while first_rank <= keys {
-        let count = f64::ceil(first_rank * 0.05).min(keys - first_rank + 1.0);
+    while first_rank <= total_keys {
+        let bucket_key_count = f64::ceil(first_rank * 0.05).min(total_keys - first_rank + 1.0);
         buckets.push(Bucket {
             first_rank,
-            keys: count,
-            probability: (first_rank + (count - 1.0) / 2.0).powf(-exponent),
+            key_count: bucket_key_count,
+            probability: (first_rank + (bucket_key_count - 1.0) / 2.0).powf(-exponent),
         });
-        first_rank += count;
+        first_rank += bucket_key_count;
     }
-    let total: f64 = buckets.iter().map(|b| b.keys * b.probability).sum();
+    let total_weight: f64 = buckets.iter().map(|b| b.key_count * b.probability).sum();
     for bucket in &mut buckets {
-        bucket.probability /= total;
+        bucket.probability /= total_weight;
     }
     buckets
 }

@@ -188,17 +188,17 @@ impl Style {
 #[inline]
 fn latency_axis(lowest_us: f64, highest_us: f64) -> WithKeyPoints<LogCoord<f64>> {
     // Room for the dots.
-    let (low, high) = (lowest_us.max(1.0) * 0.9, highest_us.max(1.0) * 1.1);
+    let (low_us, high_us) = (lowest_us.max(1.0) * 0.9, highest_us.max(1.0) * 1.1);
     // More labels would overlap.
-    let steps: &[f64] = match high / low < 1e4 {
+    let steps: &[f64] = match high_us / low_us < 1e4 {
         true => &[1.0, 2.0, 5.0],
         false => &[1.0],
     };
     let labels: Vec<f64> = (0..19)
         .flat_map(|power| steps.iter().map(move |step| step * 10_f64.powi(power)))
         .collect();
-    let first_index = labels.partition_point(|label| *label <= low);
-    let last_index = labels.partition_point(|label| *label < high);
+    let first_index = labels.partition_point(|label| *label <= low_us);
+    let last_index = labels.partition_point(|label| *label < high_us);
     let labels = &labels[first_index.saturating_sub(1)..=last_index.min(labels.len() - 1)];
     let range = labels[0]..labels[labels.len() - 1];
     range.log_scale().with_key_points(labels.to_vec())
@@ -216,14 +216,20 @@ pub(super) fn latency(runs: &[(Style, &Run)]) -> Option<String> {
     let y_max = points().map(|(_, y)| y).reduce(f64::max)?;
     let y_min = points().map(|(_, y)| y).reduce(f64::min)?;
     let x_max = points().map(|(x, _)| x).reduce(f64::max)?.max(100.0);
-    let x = Axis((1.0..x_max).log_scale(), LABELS_MAX, &percentile_label);
-    let y = Axis(latency_axis(y_min, y_max), LABELS_MAX, &micros);
-    render_svg("Response time by percentile", (0, 0), x, y, |chart| {
-        for (style, points) in curves {
-            chart.draw_series(style.line(points, style.rgb().stroke_width(2)))?;
-        }
-        Ok(html! {})
-    })
+    let x_axis = Axis((1.0..x_max).log_scale(), LABELS_MAX, &percentile_label);
+    let y_axis = Axis(latency_axis(y_min, y_max), LABELS_MAX, &micros);
+    render_svg(
+        "Response time by percentile",
+        (0, 0),
+        x_axis,
+        y_axis,
+        |chart| {
+            for (style, points) in curves {
+                chart.draw_series(style.line(points, style.rgb().stroke_width(2)))?;
+            }
+            Ok(html! {})
+        },
+    )
 }
 
 /// The share of the timeline's height that the bar of one outage takes, with its gap.
@@ -244,14 +250,14 @@ pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
     let y_max = highest_rate / (0.9 - lane_count * lane_share);
     let x_max = f64::from(points().map(|point| point.second).max()? + 1);
     let format_seconds = |x: f64| format!("{x:.0} s");
-    let x = Axis(
+    let x_axis = Axis(
         0.0..x_max,
         (x_max as usize + 1).min(LABELS_MAX),
         &format_seconds,
     );
-    let y = Axis(0.0..y_max, LABELS_MAX, &format_thousands);
+    let y_axis = Axis(0.0..y_max, LABELS_MAX, &format_thousands);
     let name = "Operations per second over time, with the faults";
-    render_svg(name, (0, 0), x, y, |chart| {
+    render_svg(name, (0, 0), x_axis, y_axis, |chart| {
         for (style, run) in runs {
             let points: Vec<_> = rates(run).collect();
             if let [only_point] = points[..] {
@@ -261,30 +267,30 @@ pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
             chart.draw_series(style.line(points, style.rgb().stroke_width(2)))?;
         }
         for (lane_index, (style, run)) in runs_with_faults().enumerate() {
-            let middle = y_max * (0.93 - (lane_index as f64 + 0.5) * lane_share);
-            let (upper, lower) = (
-                middle + y_max * lane_share * 0.3,
-                middle - y_max * lane_share * 0.3,
+            let middle_y = y_max * (0.93 - (lane_index as f64 + 0.5) * lane_share);
+            let (upper_y, lower_y) = (
+                middle_y + y_max * lane_share * 0.3,
+                middle_y - y_max * lane_share * 0.3,
             );
             for fault in run
                 .faults
                 .iter()
                 .filter(|fault| !fault.effective_outage_ms().is_nan())
             {
-                let end = fault.at_s + (fault.effective_outage_ms() / 1e3).max(x_max / 200.0);
-                let corners = [(fault.at_s, upper), (end.min(x_max), lower)];
+                let end_s = fault.at_s + (fault.effective_outage_ms() / 1e3).max(x_max / 200.0);
+                let corners = [(fault.at_s, upper_y), (end_s.min(x_max), lower_y)];
                 chart.draw_series(iter::once(Rectangle::new(corners, style.rgb().filled())))?;
                 if run.faults.len() > LABELLED_OUTAGES_MAX {
                     continue;
                 }
-                let (x, side) = match end < 0.8 * x_max {
-                    true => (end + x_max / 100.0, text_anchor::HPos::Left),
+                let (x, side) = match end_s < 0.8 * x_max {
+                    true => (end_s + x_max / 100.0, text_anchor::HPos::Left),
                     false => (fault.at_s - x_max / 100.0, text_anchor::HPos::Right),
                 };
                 let font = TextStyle::from(FONT)
                     .pos(text_anchor::Pos::new(side, text_anchor::VPos::Center));
                 let label = super::summary::format_outage(run, fault, fault.effective_outage_ms());
-                chart.draw_series(iter::once(Text::new(label, (x, middle), font)))?;
+                chart.draw_series(iter::once(Text::new(label, (x, middle_y), font)))?;
             }
         }
         let mut previous_label = None;
@@ -318,14 +324,14 @@ fn rates(run: &Run) -> impl Iterator<Item = (f64, f64)> {
         .progress
         .as_ref()
         .filter(|progress| progress.step_ms > 0);
-    let steps = progress.into_iter().flat_map(|progress| {
+    let step_rates = progress.into_iter().flat_map(|progress| {
         let step_s = f64::from(progress.step_ms) / 1e3;
         let operations = progress.operations.iter().enumerate();
         operations
             .map(move |(index, count)| ((index as f64 + 0.5) * step_s, *count as f64 / step_s))
     });
-    let seconds = run.timeline.iter().filter(move |_| progress.is_none());
-    steps.chain(seconds.map(|point| {
+    let timeline_points = run.timeline.iter().filter(move |_| progress.is_none());
+    step_rates.chain(timeline_points.map(|point| {
         let second = f64::from(point.second);
         let length_s = (run.seconds - second).clamp(0.1, 1.0);
         (second + length_s / 2.0, point.operations as f64 / length_s)
@@ -360,28 +366,34 @@ pub(super) fn latency_over_throughput(series: &[(Style, Vec<Point>)]) -> Option<
     let y_max = points().map(|point| point.2).reduce(f64::max)?;
     let y_min = points().map(|point| point.1).reduce(f64::min)?;
     let format_rate = |x: f64| format!("{} /s", format_thousands(x));
-    let x = Axis(0.0..x_max.max(1.0), 5, &format_rate);
-    let y = Axis(latency_axis(y_min, y_max), LABELS_MAX, &micros);
-    render_svg("Response time over throughput", (0, 0), x, y, |chart| {
-        for (style, points) in series {
-            let colour = style.rgb();
-            let medians: Vec<_> = points.iter().map(|(x, median, _)| (*x, *median)).collect();
-            chart.draw_series(style.line(medians.clone(), colour.stroke_width(1)))?;
-            for &(x, median, p99) in points {
-                let whisker = vec![(x, median), (x, p99)];
-                chart.draw_series(style.line(whisker, colour.mix(0.6).stroke_width(2)))?;
+    let x_axis = Axis(0.0..x_max.max(1.0), 5, &format_rate);
+    let y_axis = Axis(latency_axis(y_min, y_max), LABELS_MAX, &micros);
+    render_svg(
+        "Response time over throughput",
+        (0, 0),
+        x_axis,
+        y_axis,
+        |chart| {
+            for (style, points) in series {
+                let colour = style.rgb();
+                let medians: Vec<_> = points.iter().map(|(x, median, _)| (*x, *median)).collect();
+                chart.draw_series(style.line(medians.clone(), colour.stroke_width(1)))?;
+                for &(x, median, p99) in points {
+                    let whisker = vec![(x, median), (x, p99)];
+                    chart.draw_series(style.line(whisker, colour.mix(0.6).stroke_width(2)))?;
+                }
+                let dots = medians.into_iter();
+                chart.draw_series(dots.map(|centre| Circle::new(centre, 5, style.dot())))?;
             }
-            let dots = medians.into_iter();
-            chart.draw_series(dots.map(|centre| Circle::new(centre, 5, style.dot())))?;
-        }
-        Ok(html! {})
-    })
+            Ok(html! {})
+        },
+    )
 }
 
 /// Points (1 ÷ share that is slower, microseconds); `None` when the histogram is empty or damaged.
 #[inline]
-fn quantiles(encoded: &str) -> Option<Vec<(f64, f64)>> {
-    let bytes = STANDARD.decode(encoded).ok()?;
+fn quantiles(encoded_histogram: &str) -> Option<Vec<(f64, f64)>> {
+    let bytes = STANDARD.decode(encoded_histogram).ok()?;
     let histogram: Histogram<u64> = Deserializer::new().deserialize(&mut &bytes[..]).ok()?;
     let count = histogram.len();
     let points = histogram.iter_quantiles(8).map(|value| {
@@ -415,9 +427,9 @@ pub(super) fn standalone_svg(
     // A character is at most about 8 pixels wide.
     let longest_name_chars = legend.iter().map(|(_, name)| name.chars().count()).max();
     let entry_width = 70 + 8 * longest_name_chars.unwrap_or(0);
-    let columns = rows.iter().map(Vec::len).max().unwrap_or(1);
+    let column_count = rows.iter().map(Vec::len).max().unwrap_or(1);
     let note_width = note.map_or(0, |note| 7 * note.chars().count());
-    let width = (columns * chart_width).max(MARGIN + entry_width.max(note_width));
+    let width = (column_count * chart_width).max(MARGIN + entry_width.max(note_width));
     let entries_per_line = (width - MARGIN) / entry_width;
     let legend_top = rows.len() * chart_height + LINE_HEIGHT;
     let legend_bottom = legend_top + LINE_HEIGHT * legend.len().div_ceil(entries_per_line);
@@ -429,7 +441,7 @@ pub(super) fn standalone_svg(
             format!("<svg x=\"{x}\" y=\"{y}\" width=\"{chart_width}\" height=\"{chart_height}\"");
         PreEscaped(chart.replacen("<svg", &svg_tag, 1))
     };
-    let file = html! {
+    let svg_markup = html! {
         svg xmlns="http://www.w3.org/2000/svg" width=(width) height=(height)
             viewBox={ "0 0 " (width) " " (height) } font-family="sans-serif" font-size="13" {
             rect width="100%" height="100%" fill="white" {}
@@ -444,7 +456,7 @@ pub(super) fn standalone_svg(
             @if let Some(note) = note { text x=(MARGIN) y=(legend_bottom + 6) fill="#555" { (note) } }
         }
     };
-    file.into_string() + "\n"
+    svg_markup.into_string() + "\n"
 }
 
 /// Renders a chart. `name` is its label for screen readers; the figures are in the page's tables.
@@ -453,8 +465,8 @@ pub(super) fn standalone_svg(
 pub(super) fn render_svg<X, Y>(
     name: &str,
     (top_margin, bottom_margin): (u32, u32),
-    Axis(x, x_labels, format_x): Axis<'_, X>,
-    Axis(y, y_labels, format_y): Axis<'_, Y>,
+    Axis(x, x_label_count, format_x): Axis<'_, X>,
+    Axis(y, y_label_count, format_y): Axis<'_, Y>,
     draw: impl FnOnce(&mut Chart<'_, '_, X::CoordDescType, Y::CoordDescType>) -> Overlay,
 ) -> Option<String>
 where
@@ -478,8 +490,8 @@ where
             .bold_line_style(GRID_COLOUR.mix(0.3))
             .axis_style(GRID_COLOUR)
             .label_style(FONT)
-            .x_labels(x_labels)
-            .y_labels(y_labels)
+            .x_labels(x_label_count)
+            .y_labels(y_label_count)
             .x_label_formatter(&|x| format_x(*x))
             .y_label_formatter(&|y| format_y(*y))
             .draw()

@@ -35,6 +35,7 @@ const SEED: u64 = 1;
 
 /// Verdict on a difference.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[doc(alias = "Verdict")]
 pub enum Call {
     /// The whole interval lies on the worse side.
     Worse,
@@ -42,6 +43,7 @@ pub enum Call {
     Better,
     /// Inconclusive: the interval shows no relevant difference, or there is no interval, and the
     /// difference is not large enough to count without one.
+    #[doc(alias = "Inconclusive")]
     Open,
 }
 
@@ -80,9 +82,9 @@ impl Change {
         self.call != Call::Open && significant_direction(&self.ratio).is_none()
     }
 
-    /// Whether one of our algorithms lost more than `share`, with this verdict.
-    pub(crate) fn exceeds(&self, share: f64, verdict: Call) -> bool {
-        self.subject == Subject::Algorithm && self.call == verdict && self.loss > share
+    /// Whether one of our algorithms lost more than `loss_threshold`, with this verdict.
+    pub(crate) fn exceeds(&self, loss_threshold: f64, verdict: Call) -> bool {
+        self.subject == Subject::Algorithm && self.call == verdict && self.loss > loss_threshold
     }
 
     /// The loss in words: `raft, …: p99 is 12.0 % worse`.
@@ -172,49 +174,55 @@ impl Diff {
         let (first_groups, second_groups) = (groups(first), groups(second));
         let mut comparison = Self::default();
         let mut pairs = Vec::new();
-        for a in &first_groups {
-            let row_title = title(a);
+        for first_group in &first_groups {
+            let row_title = title(first_group);
             let counterpart = second_groups
                 .iter()
-                .find(|b| is_repetition(a.first(), b.first()));
+                .find(|second_group| is_repetition(first_group.first(), second_group.first()));
             match counterpart {
                 None => {
                     comparison.left_out.push(format!(
                         "{row_title}: {}",
-                        unmatched_reason(a.first(), &second_groups)
+                        unmatched_reason(first_group.first(), &second_groups)
                     ));
                     // The shares of a searched rate depend on the search, which is judged itself.
-                    if is_own_algorithm(a) && a.first().share.is_none() {
+                    if is_own_algorithm(first_group) && first_group.first().share.is_none() {
                         comparison.missing.push(row_title);
                     }
                 }
-                Some(b) if [a, b].iter().any(|g| !g.is_valid() || !g.is_safe()) => comparison
-                    .left_out
-                    .push(format!("{row_title}: a run is invalid or broke a property")),
-                Some(b) if !is_same_rate(a, b) => {
-                    let title = a.first().title();
+                Some(second_group)
+                    if [first_group, second_group]
+                        .iter()
+                        .any(|g| !g.is_valid() || !g.is_safe()) =>
+                {
+                    comparison
+                        .left_out
+                        .push(format!("{row_title}: a run is invalid or broke a property"))
+                }
+                Some(second_group) if !is_same_rate(first_group, second_group) => {
+                    let title = first_group.first().title();
                     let line = format!("{title}, shares of the searched rate: the rates differ");
                     if !comparison.left_out.contains(&line) {
                         comparison.left_out.push(line);
                     }
                 }
-                Some(b) => pairs.push((a, b)),
+                Some(second_group) => pairs.push((first_group, second_group)),
             }
         }
         let algorithm_pairs: Vec<_> = pairs
             .iter()
             .copied()
-            .filter(|(a, _)| is_own_algorithm(a))
+            .filter(|(first_group, _)| is_own_algorithm(first_group))
             .collect();
         let means_by_round = round_means(&algorithm_pairs);
         let row_count = (algorithm_pairs.len()
             + usize::from(means_by_round.is_some())
             + searched::count(first, second))
         .max(1);
-        for (a, b) in pairs {
-            let row_title = title(a);
+        for (first_group, second_group) in pairs {
+            let row_title = title(first_group);
             for metric in &METRICS {
-                match compare_metric(&row_title, metric, a, b, row_count) {
+                match compare_metric(&row_title, metric, first_group, second_group, row_count) {
                     Ok(change) => comparison.differences.extend(change),
                     Err(error) => comparison
                         .left_out
@@ -225,12 +233,12 @@ impl Diff {
         comparison.differences.extend(
             means_by_round.and_then(|[before, after]| overall_change(&before, &after, row_count)),
         );
-        for b in &second_groups {
+        for second_group in &second_groups {
             if !first_groups
                 .iter()
-                .any(|a| is_repetition(a.first(), b.first()))
+                .any(|first_group| is_repetition(first_group.first(), second_group.first()))
             {
-                let (run, setting) = (b.first(), describe_setting(b.first()));
+                let (run, setting) = (second_group.first(), describe_setting(second_group.first()));
                 let left_out = format!("{}, {setting}: only in the second", run.title());
                 comparison.left_out.push(left_out);
             }
@@ -264,49 +272,52 @@ impl Diff {
     #[must_use]
     pub fn invalidated(first: &Report, second: &Report) -> Vec<String> {
         let (first_groups, second_groups) = (groups(first), groups(second));
-        let compared = second_groups.iter().filter(|b| is_own_algorithm(b));
-        let invalidated = compared.filter(|b| {
-            let was_better = |a: &&RunGroup<'_>| match b.is_safe() {
-                true => !b.is_valid() && a.is_valid() && a.is_safe(),
+        let compared_groups = second_groups
+            .iter()
+            .filter(|second_group| is_own_algorithm(second_group));
+        let invalidated_groups = compared_groups.filter(|second_group| {
+            let was_better = |first_group: &&RunGroup<'_>| match second_group.is_safe() {
+                true => !second_group.is_valid() && first_group.is_valid() && first_group.is_safe(),
                 // This applies even if the first run was invalid.
-                false => a.is_safe(),
+                false => first_group.is_safe(),
             };
             let mut better_groups = first_groups.iter().filter(was_better);
-            better_groups.any(|a| is_repetition(a.first(), b.first()))
+            better_groups
+                .any(|first_group| is_repetition(first_group.first(), second_group.first()))
         });
         let describe =
             |group: &RunGroup<'_>| format!("{}: {}", title(group), invalid_reason(group));
         let lost_rates = searched::lost_rates(first, second);
-        invalidated.map(describe).chain(lost_rates).collect()
+        invalidated_groups.map(describe).chain(lost_rates).collect()
     }
 
-    /// The differences that are certainly worse by more than `share`, such as 0.05. Baselines and
+    /// The differences that are certainly worse by more than `loss_threshold`, such as 0.05. Baselines and
     /// other systems are ignored, because they measure the machine.
-    pub fn worse_by(&self, share: f64) -> impl Iterator<Item = &Change> {
+    pub fn worse_by(&self, loss_threshold: f64) -> impl Iterator<Item = &Change> {
         self.differences
             .iter()
-            .filter(move |change| change.exceeds(share, Call::Worse))
+            .filter(move |change| change.exceeds(loss_threshold, Call::Worse))
     }
 
-    /// The differences that appear worse by more than `share`, but may be noise.
-    pub fn unresolved(&self, share: f64) -> impl Iterator<Item = &Change> {
+    /// The differences that appear worse by more than `loss_threshold`, but may be noise.
+    pub fn unresolved(&self, loss_threshold: f64) -> impl Iterator<Item = &Change> {
         self.differences
             .iter()
-            .filter(move |change| change.exceeds(share, Call::Open))
+            .filter(move |change| change.exceeds(loss_threshold, Call::Open))
     }
 
     /// The baselines that are better or worse than before.
     fn changed_baselines(&self) -> Vec<&str> {
-        let mut names = Vec::new();
+        let mut baseline_names = Vec::new();
         for difference in &self.differences {
             if let Subject::Baseline(baseline) = difference.subject
                 && difference.call != Call::Open
-                && !names.contains(&baseline.name())
+                && !baseline_names.contains(&baseline.name())
             {
-                names.push(baseline.name());
+                baseline_names.push(baseline.name());
             }
         }
-        names
+        baseline_names
     }
 
     /// The comparison as a table for a terminal.
@@ -402,7 +413,7 @@ fn table_row(change: &Change) -> Vec<String> {
 }
 
 /// Why a run of the first report has no counterpart among the groups of the second.
-fn unmatched_reason(run: &Run, others: &[RunGroup<'_>]) -> String {
+fn unmatched_reason(run: &Run, second_groups: &[RunGroup<'_>]) -> String {
     let differs_in_load = |other: &&Run| {
         is_repetition(
             &Run {
@@ -412,7 +423,11 @@ fn unmatched_reason(run: &Run, others: &[RunGroup<'_>]) -> String {
             other,
         )
     };
-    match others.iter().map(RunGroup::first).find(differs_in_load) {
+    match second_groups
+        .iter()
+        .map(RunGroup::first)
+        .find(differs_in_load)
+    {
         Some(other) => format!(
             "the loads differ ({}); measure both with the same load",
             run.load.differences(&other.load).join(", ")
@@ -425,15 +440,16 @@ fn unmatched_reason(run: &Run, others: &[RunGroup<'_>]) -> String {
 /// because its runs share the state of the machine. None without several rows of equal length.
 fn round_means(pairs: &[(&RunGroup<'_>, &RunGroup<'_>)]) -> Option<[Vec<f64>; 2]> {
     let means_by_round = |groups: Vec<&RunGroup<'_>>| {
-        let rounds = groups.get(1)?.runs.len();
+        let round_count = groups.get(1)?.runs.len();
         let mean = |round: usize| {
-            let logs = groups
+            let log_throughputs = groups
                 .iter()
                 .map(|group| group.runs[round].throughput_ops.ln());
-            (logs.sum::<f64>() / groups.len() as f64).exp()
+            (log_throughputs.sum::<f64>() / groups.len() as f64).exp()
         };
-        let is_complete = groups.iter().all(|group| group.runs.len() == rounds);
-        (is_complete && rounds >= MIN_REPETITIONS).then(|| (0..rounds).map(mean).collect())
+        let is_complete = groups.iter().all(|group| group.runs.len() == round_count);
+        (is_complete && round_count >= MIN_REPETITIONS)
+            .then(|| (0..round_count).map(mean).collect())
     };
     let (before, after) = pairs.iter().copied().unzip();
     Some([means_by_round(before)?, means_by_round(after)?])
@@ -463,8 +479,8 @@ fn overall_change(before: &[f64], after: &[f64], row_count: usize) -> Option<Cha
 fn is_same_rate(a: &RunGroup<'_>, b: &RunGroup<'_>) -> bool {
     let rates = a.runs.iter().chain(&b.runs).map(|run| run.rate);
     let mut rates = rates.map(|rate| rate.map(f64::to_bits));
-    let first = rates.next();
-    rates.all(|rate| Some(rate) == first)
+    let first_rate = rates.next();
+    rates.all(|rate| Some(rate) == first_rate)
 }
 
 /// Why a group is invalid. A safety violation takes precedence.
@@ -473,8 +489,8 @@ fn invalid_reason(group: &RunGroup<'_>) -> String {
     if let Some(check) = checks.find(|check| check.is_broken()) {
         return format!("not {}: {}", check.kind, check.detail);
     }
-    let invalid = group.runs.iter().filter(|run| !run.verdict.valid);
-    let mut reasons = invalid.flat_map(|run| run.verdict.reasons.iter());
+    let invalid_runs = group.runs.iter().filter(|run| !run.verdict.valid);
+    let mut reasons = invalid_runs.flat_map(|run| run.verdict.reasons.iter());
     reasons.next().cloned().unwrap_or_default()
 }
 
@@ -483,11 +499,14 @@ fn invalid_reason(group: &RunGroup<'_>) -> String {
 fn compare_metric(
     row_title: &str,
     metric: &Metric,
-    a: &RunGroup<'_>,
-    b: &RunGroup<'_>,
+    first_group: &RunGroup<'_>,
+    second_group: &RunGroup<'_>,
     row_count: usize,
 ) -> Result<Option<Change>, String> {
-    let (before, after) = (a.samples(metric.select), b.samples(metric.select));
+    let (before, after) = (
+        first_group.samples(metric.select),
+        second_group.samples(metric.select),
+    );
     let medians = [&before, &after].map(|samples| statistics::median(samples));
     let mean = |samples: &[f64]| samples.iter().sum::<f64>() / samples.len() as f64;
     let (old, new) = match medians {
@@ -511,7 +530,7 @@ fn compare_metric(
         ratio = student::ratio(&after, &before, metric.alpha(row_count)).unwrap_or(ratio);
     } else {
         // An interval resampled from two or three medians would claim too much certainty.
-        let per_second_ratio = metric.ratio_of_seconds(a, b);
+        let per_second_ratio = metric.ratio_of_seconds(first_group, second_group);
         ratio.interval = per_second_ratio.and_then(|per_second_ratio| per_second_ratio.interval);
         // The per-second ratio is the better estimate if it agrees with the whole runs. Otherwise
         // the runs show an effect that most seconds do not.
@@ -550,7 +569,7 @@ fn compare_metric(
         by_second: !has_enough_repetitions && ratio.interval.is_some(),
         call,
         loss,
-        subject: Subject::of(a.first()),
+        subject: Subject::of(first_group.first()),
         medians: Some([old, new].map(metric.format)),
     }))
 }

@@ -33,14 +33,18 @@ pub(super) fn from_groups(report: &Report, groups: &[RunGroup<'_>]) -> Vec<Strin
     let sweep = Sweep::of(groups);
     for cohort in cohorts(groups) {
         let ranked_groups: Vec<_> = cohort.into_iter().filter(|g| g.rank.is_some()).collect();
-        let Some(first) = ranked_groups.first() else {
+        let Some(first_group) = ranked_groups.first() else {
             continue;
         };
         // A sweep is summarized by its two ends and by the trend between them.
         let (is_lowest, is_highest) = sweep
             .as_ref()
-            .map_or((true, true), |s| s.is_at_extremes(first));
-        let scope = scope_prefix(groups, first, &conditions::label(groups, first, None));
+            .map_or((true, true), |s| s.is_at_extremes(first_group));
+        let scope = scope_prefix(
+            groups,
+            first_group,
+            &conditions::label(groups, first_group, None),
+        );
         // After a fault the outage is the main result.
         let mut cohort_sentences = Vec::new();
         if is_highest {
@@ -54,7 +58,7 @@ pub(super) fn from_groups(report: &Report, groups: &[RunGroup<'_>]) -> Vec<Strin
             ));
         }
         if is_highest {
-            cohort_sentences.extend(match first.first().regions.is_empty() {
+            cohort_sentences.extend(match first_group.first().regions.is_empty() {
                 true => read_write_latency_sentences(&ranked_groups),
                 false => region_sentences(&ranked_groups),
             });
@@ -102,8 +106,8 @@ fn has_figures(group: &RunGroup<'_>) -> bool {
 /// The conditions that tell a group from other rows with its title; empty if there are none.
 fn qualifier(groups: &[RunGroup<'_>], group: &RunGroup<'_>) -> String {
     let title = group.first().title();
-    let same_title = groups.iter().filter(|other| other.first().title() == title);
-    match same_title.count() {
+    let same_title_groups = groups.iter().filter(|other| other.first().title() == title);
+    match same_title_groups.count() {
         1 => String::new(),
         _ => conditions::label(groups, group, None),
     }
@@ -184,14 +188,18 @@ fn highest_above_threshold<'a>(
 }
 
 fn aborts_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
-    let (group, share, count) =
+    let (group, share, row_count) =
         highest_above_threshold(groups, Run::abort_share, ABORT_WARNING_SHARE)?;
     Some(format!(
         "{} aborted {} of its transactions. Latency covers only those that committed, so {} marked * \
          cannot be compared with an algorithm that makes conflicting operations wait.",
         group_name(groups, group),
         percent(share),
-        if count == 1 { "the row" } else { "the rows" },
+        if row_count == 1 {
+            "the row"
+        } else {
+            "the rows"
+        },
     ))
 }
 
@@ -217,7 +225,7 @@ fn search_sentences(report: &Report) -> Vec<String> {
     let results = search_results(report);
     let family_of =
         |algorithm: &str| Family::of_algorithm(algorithm.split([':', ',']).next().unwrap_or(""));
-    let sentence = |target_family: Family| {
+    let family_sentence = |target_family: Family| {
         let family_results: Vec<_> = results
             .iter()
             .filter(|f| family_of(f.algorithm) == target_family)
@@ -237,22 +245,27 @@ fn search_sentences(report: &Report) -> Vec<String> {
             rates.join("; ")
         ))
     };
-    Family::ALL.into_iter().filter_map(sentence).collect()
+    Family::ALL
+        .into_iter()
+        .filter_map(family_sentence)
+        .collect()
 }
 
 /// One sentence for each fault, with the shortest outage first.
 fn outage_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
-    let sentence = |fault_index: usize| {
+    let fault_sentence = |fault_index: usize| {
         let outages = ranked_groups
             .iter()
             .map(|group| (group, group.outages()[fault_index]));
-        let mut outages: Vec<_> = outages.filter(|(_, ms)| !ms.is_nan()).collect();
+        let mut outages: Vec<_> = outages
+            .filter(|(_, outage_ms)| !outage_ms.is_nan())
+            .collect();
         outages.sort_by(|a, b| a.1.total_cmp(&b.1));
-        let texts = outages.iter().map(|(group, ms)| {
+        let texts = outages.iter().map(|(group, outage_ms)| {
             let run = group.first();
-            let outage = summary::format_outage(run, &run.faults[fault_index], *ms);
+            let outage = summary::format_outage(run, &run.faults[fault_index], *outage_ms);
             match group.median(|run| run.faults[fault_index].served_ms.unwrap_or(f64::NAN)) {
-                served_ms if served_ms < *ms => format!(
+                served_ms if served_ms < *outage_ms => format!(
                     "{outage} with {} (the nodes served again after {served_ms:.0} ms, but the clients \
                      were still waiting)",
                     run.title()
@@ -281,8 +294,8 @@ fn outage_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
             join_with_and(&texts.collect::<Vec<_>>())
         ))
     };
-    let faults = 0..ranked_groups[0].first().faults.len();
-    faults.filter_map(sentence).collect()
+    let fault_indexes = 0..ranked_groups[0].first().faults.len();
+    fault_indexes.filter_map(fault_sentence).collect()
 }
 
 /// The median latencies of a load with reads, the lowest first.
@@ -317,8 +330,8 @@ fn region_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
         .iter()
         .map(|group| SiteRow::of_group(group))
         .collect();
-    let sentence = |kind: Kind| {
-        let range = |(group, rows): (&&RunGroup<'_>, &Vec<SiteRow>)| {
+    let kind_sentence = |kind: Kind| {
+        let describe_range = |(group, rows): (&&RunGroup<'_>, &Vec<SiteRow>)| {
             let medians = rows
                 .iter()
                 .map(|row| (row.latency_of(kind).p50, printable(&row.name)));
@@ -334,7 +347,11 @@ fn region_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
                 }
             })
         };
-        let ranges: Vec<_> = ranked_groups.iter().zip(&rows).filter_map(range).collect();
+        let ranges: Vec<_> = ranked_groups
+            .iter()
+            .zip(&rows)
+            .filter_map(describe_range)
+            .collect();
         let times = rows.iter().flatten().map(|row| row.latency_of(kind));
         let errors = times.map(|times| (times.p50 - times.predicted).abs());
         let prediction_note = errors
@@ -354,7 +371,7 @@ fn region_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
             )
         })
     };
-    let sentences = Kind::ALL.into_iter().filter_map(sentence);
+    let sentences = Kind::ALL.into_iter().filter_map(kind_sentence);
     sentences
         .chain(super::sites::best_leader_sentence(ranked_groups))
         .collect()
@@ -363,31 +380,40 @@ fn region_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
 /// How each algorithm changes from the lowest to the highest value of the swept setting.
 fn trend_sentence(sweep: &Sweep<'_>, panel: &Panel<'_>) -> Option<String> {
     let (mut changes, mut unresolved_series) = (Vec::new(), Vec::new());
-    let (low, high) = (*panel.values.first()?, *panel.values.last()?);
+    let (low_value, high_value) = (*panel.values.first()?, *panel.values.last()?);
     for series in &panel.series {
         let group_at = |value| series.group_at(value).filter(|group| group.rank.is_some());
-        let Some((from, to)) = group_at(low).zip(group_at(high)).filter(|_| low < high) else {
+        let Some((low_group, high_group)) = group_at(low_value)
+            .zip(group_at(high_value))
+            .filter(|_| low_value < high_value)
+        else {
             continue;
         };
-        let has_collapsed = from.livelocks() == 0 && to.livelocks() > 0;
-        if !has_collapsed && !from.is_ahead_of(to) && !to.is_ahead_of(from) {
+        let has_collapsed = low_group.livelocks() == 0 && high_group.livelocks() > 0;
+        if !has_collapsed
+            && !low_group.is_ahead_of(high_group)
+            && !high_group.is_ahead_of(low_group)
+        {
             unresolved_series.push(series.name.clone());
             continue;
         }
-        let (before, after) = (leaders::ranking_figure(from), leaders::ranking_figure(to));
-        let retries =
-            [from, to].map(|group| group.optional_median(|run| run.per_operation.retries));
+        let (before, after) = (
+            leaders::ranking_figure(low_group),
+            leaders::ranking_figure(high_group),
+        );
+        let retries = [low_group, high_group]
+            .map(|group| group.optional_median(|run| run.per_operation.retries));
         let retries_note = match retries[1] - retries[0] >= costs::MANY_RETRIES {
             true => format!(", with {} retries per operation", decimals(retries[1], 1)),
             false => String::new(),
         };
-        changes.push(match from.first().rate {
+        changes.push(match low_group.first().rate {
             Some(_) => format!(
                 "{} goes from {before} to {after}{retries_note}",
                 series.name
             ),
             None => {
-                let [before, after] = [from, to].map(RunGroup::goodput);
+                let [before, after] = [low_group, high_group].map(RunGroup::goodput);
                 let change = match after / before {
                     ratio if !ratio.is_normal() => String::new(),
                     ratio if ratio < 1.0 => format!(" (−{})", percent(1.0 - ratio)),
@@ -405,10 +431,16 @@ fn trend_sentence(sweep: &Sweep<'_>, panel: &Panel<'_>) -> Option<String> {
             join_with_and(&unresolved_series)
         ));
     }
-    let [low, high] = [low, high].map(|value| conditions::phrase(sweep.axis, value));
+    let [low_phrase, high_phrase] =
+        [low_value, high_value].map(|value| conditions::phrase(sweep.axis, value));
     let label = match panel.label.as_str() {
         "" => String::new(),
         label => format!(" ({label})"),
     };
-    (!changes.is_empty()).then(|| format!("From {low} to {high}{label}: {}.", changes.join("; ")))
+    (!changes.is_empty()).then(|| {
+        format!(
+            "From {low_phrase} to {high_phrase}{label}: {}.",
+            changes.join("; ")
+        )
+    })
 }

@@ -21,16 +21,16 @@ pub(super) fn of_group(group: &RunGroup<'_>) -> Vec<Condition> {
         false => Setting::Clients,
     };
     // In a sweep of nodes, "all nodes" is the same condition for every size.
-    let sites = match sites_phrase(run) {
-        sites if sites.is_empty() => "clients at one node".to_owned(),
-        sites if is_swept(Setting::Proposers) => sites,
-        sites => format!("clients {sites}"),
+    let sites_text = match sites_phrase(run) {
+        sites_text if sites_text.is_empty() => "clients at one node".to_owned(),
+        sites_text if is_swept(Setting::Proposers) => sites_text,
+        sites_text => format!("clients {sites_text}"),
     };
-    let regions = match is_swept(Setting::Nodes) {
+    let regions_text = match is_swept(Setting::Nodes) {
         true => String::new(),
         false => printable(&run.regions.join(" + ")),
     };
-    let faults = run.faults.iter().map(|fault| {
+    let fault_phrases = run.faults.iter().map(|fault| {
         let planned_time = fault
             .planned_s
             .map(|planned_time| format!(" at {planned_time} s"));
@@ -41,7 +41,7 @@ pub(super) fn of_group(group: &RunGroup<'_>) -> Vec<Condition> {
             planned_time.unwrap_or_default()
         )
     });
-    let rate = match (run.share, run.rate) {
+    let rate_phrase = match (run.share, run.rate) {
         (Some(share), _) => format!("{share} % of the searched rate"),
         (None, Some(rate)) => format!("open loop at {} /s", format_thousands(rate)),
         (None, None) => "closed loop".to_owned(),
@@ -50,20 +50,20 @@ pub(super) fn of_group(group: &RunGroup<'_>) -> Vec<Condition> {
     vec![
         swept_condition(Setting::Nodes),
         (None, durability_name(run).to_owned()),
-        (Some(Setting::Proposers), sites),
+        (Some(Setting::Proposers), sites_text),
         (
             Some(clients_setting),
             phrase(Setting::Clients, run.clients.into()),
         ),
-        (None, rate),
+        (None, rate_phrase),
         swept_condition(Setting::Payload),
         swept_condition(Setting::Keys),
         swept_condition(Setting::Zipf),
         swept_condition(Setting::ReadRatio),
         (None, run.load.phrases().join(", ")),
         (None, link_phrase(run)),
-        (None, regions),
-        (None, faults.collect::<Vec<_>>().join(" and ")),
+        (None, regions_text),
+        (None, fault_phrases.collect::<Vec<_>>().join(" and ")),
     ]
 }
 
@@ -120,14 +120,14 @@ fn link_phrase(run: &Run) -> String {
 /// Where the clients are: `at all nodes`, `at ireland + tokyo`, `3 proposers`. Empty if they have no
 /// location.
 pub(super) fn sites_phrase(run: &Run) -> String {
-    let names: Vec<_> = run.sites.iter().map(|site| site.name.as_str()).collect();
-    match names.len() {
+    let site_names: Vec<_> = run.sites.iter().map(|site| site.name.as_str()).collect();
+    match site_names.len() {
         0 => String::new(),
         count if run.swept.contains(&Setting::Proposers) => {
             count_with_noun(count as f64, "proposer")
         }
         count if count == run.nodes as usize => "at all nodes".to_owned(),
-        _ => format!("at {}", printable(&names.join(" + "))),
+        _ => format!("at {}", printable(&site_names.join(" + "))),
     }
 }
 
@@ -135,11 +135,11 @@ pub(super) fn sites_phrase(run: &Run) -> String {
 pub(super) fn region_placements(groups: &[RunGroup<'_>]) -> Vec<String> {
     let mut lines = Vec::new();
     for group in groups {
-        let nodes = (1..).zip(&group.first().regions);
-        let nodes: Vec<_> = nodes
+        let node_phrases = (1..).zip(&group.first().regions);
+        let node_phrases: Vec<_> = node_phrases
             .map(|(node, region)| format!("node {node} in {}", printable(region)))
             .collect();
-        let line = nodes.join(", ");
+        let line = node_phrases.join(", ");
         if !line.is_empty() && !lines.contains(&line) {
             lines.push(line);
         }

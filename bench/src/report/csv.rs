@@ -126,7 +126,7 @@ fn field(fields: &Value, name: &str) -> String {
 /// Renders the file: a header line, then one line per run in report order.
 #[inline]
 pub(super) fn render_runs(report: &Report) -> String {
-    let names = [
+    let column_names = [
         &SETTING_COLUMNS[..],
         &FIGURE_COLUMNS,
         &TEXT_COLUMNS,
@@ -135,7 +135,7 @@ pub(super) fn render_runs(report: &Report) -> String {
         &LOAD_COLUMNS,
     ]
     .concat();
-    let mut text = names.join(",");
+    let mut text = column_names.join(",");
     text.push('\n');
     for run in &report.runs {
         text.push_str(&render_run_line(run));
@@ -151,11 +151,11 @@ fn render_run_line(run: &Run) -> String {
     // A run that was aborted or violated a safety property has counts, but they are not results.
     let has_figures = run.has_figures() && run.is_safe();
     let mut cells: Vec<String> = SETTING_COLUMNS.into_iter().map(field).collect();
-    let figure = |name| match has_figures {
+    let figure_cell = |name| match has_figures {
         true => field(name),
         false => String::new(),
     };
-    cells.extend(FIGURE_COLUMNS.map(figure));
+    cells.extend(FIGURE_COLUMNS.map(figure_cell));
     cells.extend(TEXT_COLUMNS.into_iter().map(|name| match name {
         "faults" => {
             let descriptions: Vec<_> = run.faults.iter().map(summary::describe_fault).collect();
@@ -163,14 +163,14 @@ fn render_run_line(run: &Run) -> String {
         }
         name => field(name),
     }));
-    cells.extend(APPENDED_FIGURE_COLUMNS.map(figure));
+    cells.extend(APPENDED_FIGURE_COLUMNS.map(figure_cell));
     let variant = run.variant();
-    let sites: Vec<_> = run.sites.iter().map(|site| site.name.as_str()).collect();
+    let site_names: Vec<_> = run.sites.iter().map(|site| site.name.as_str()).collect();
     cells.extend([
         run.livelocked.to_string(),
         escape_cell(variant.split_once(':').unwrap_or_default().1.to_owned()),
         escape_cell(run.regions.join("; ")),
-        escape_cell(sites.join("; ")),
+        escape_cell(site_names.join("; ")),
     ]);
     cells.extend(LOAD_COLUMNS.map(field));
     cells.join(",")
@@ -193,16 +193,16 @@ fn cell(value: Option<&Value>) -> String {
 /// spreadsheet would evaluate it as a formula. Spreadsheets in many locales split at semicolons, so a
 /// formula may also start after one.
 fn escape_cell(text: String) -> String {
-    let escaped = text.split_inclusive([';', '\t']).map(|part| {
+    let escaped_parts = text.split_inclusive([';', '\t']).map(|part| {
         let (space, rest) = part.split_at(part.len() - part.trim_start().len());
-        let guard = if rest.starts_with(['=', '+', '-', '@']) {
+        let formula_guard = if rest.starts_with(['=', '+', '-', '@']) {
             "'"
         } else {
             ""
         };
-        format!("{space}{guard}{rest}")
+        format!("{space}{formula_guard}{rest}")
     });
-    let text: String = escaped.collect();
+    let text: String = escaped_parts.collect();
     match text.contains([',', '"', '\n', '\r']) {
         true => format!("\"{}\"", text.replace('"', "\"\"")),
         false => text,

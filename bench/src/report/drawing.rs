@@ -167,10 +167,11 @@ impl Curve<'_> {
         } else {
             " (some invalid)"
         };
-        let (title, placement, work) = (run.title(), placement_of(run), describe_operations(run));
+        let (title, placement, operations_text) =
+            (run.title(), placement_of(run), describe_operations(run));
         let sites = Some(sites_phrase(run)).filter(|sites| !sites.is_empty());
         let sites = sites.map_or_else(String::new, |sites| format!(", {sites}"));
-        format!("{title}, {placement}, {mode} loop{sites}, {work}{suffix}")
+        format!("{title}, {placement}, {mode} loop{sites}, {operations_text}{suffix}")
     }
 }
 
@@ -198,8 +199,8 @@ fn curves<'a>(plotted_runs: &[PlottedRun<'a>]) -> Vec<Curve<'a>> {
             }
             None => {
                 let hue = plotted.style.hue;
-                let same_hue = curves.iter().filter(|curve| curve.style.hue == hue);
-                let dash_index = same_hue.count();
+                let same_hue_curves = curves.iter().filter(|curve| curve.style.hue == hue);
+                let dash_index = same_hue_curves.count();
                 curves.push(Curve {
                     style: Style { hue, dash_index },
                     first_run: run,
@@ -263,8 +264,10 @@ mod tests {
         assert!(legend.len() == 7 && are_distinct(&legend), "{legend:?}");
 
         // Two reports that were joined.
-        let names = "paxos multipaxos raft twophase threephase echo unreplicated unreplicated-sync";
-        let variants = [3, 5].map(|nodes| names.split(' ').map(move |name| (name, nodes)));
+        let algorithm_names =
+            "paxos multipaxos raft twophase threephase echo unreplicated unreplicated-sync";
+        let variants =
+            [3, 5].map(|nodes| algorithm_names.split(' ').map(move |name| (name, nodes)));
         let placements = report(variants.into_iter().flatten(), |run, (name, nodes)| {
             (run.algorithm, run.nodes) = (name.into(), nodes);
         });

@@ -11,6 +11,7 @@ impl Environment {
     /// This machine and the source tree at `root`, with `busy_threads` processes and client threads that
     /// compute at the same time.
     #[must_use]
+    #[doc(alias = "detect")]
     pub fn here(root: &Path, busy_threads: u32) -> Self {
         let cores = cores();
         Self {
@@ -55,8 +56,11 @@ impl Environment {
             .named_properties()
             .into_iter()
             .zip(other.named_properties());
-        let unknown = pairs.filter(|((_, old), (_, new))| old == UNKNOWN && new == UNKNOWN);
-        unknown.map(|((property, _), _)| property).collect()
+        let unknown_properties =
+            pairs.filter(|((_, old), (_, new))| old == UNKNOWN && new == UNKNOWN);
+        unknown_properties
+            .map(|((property, _), _)| property)
+            .collect()
     }
 
     fn named_properties(&self) -> [(&'static str, String); 7] {
@@ -107,12 +111,12 @@ fn git_commit(root: &Path) -> String {
         return UNKNOWN.to_owned();
     }
     let commit = command_output("git", &["rev-parse", "--short=12", "HEAD"], root);
-    let changes = command_output(
+    let git_status = command_output(
         "git",
         &["status", "--porcelain", "--untracked-files=no"],
         root,
     );
-    match (commit.as_str(), changes.as_str()) {
+    match (commit.as_str(), git_status.as_str()) {
         (UNKNOWN, _) | (_, UNKNOWN | "") => commit,
         _ => format!("{commit}-dirty"),
     }

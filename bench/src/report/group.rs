@@ -83,7 +83,7 @@ pub(super) struct RunGroup<'a> {
     /// rank. `None` at a fraction of a searched rate, where the search is ranked instead.
     pub(super) rank: Option<usize>,
     /// The number of pairs of groups that its ranking tests.
-    pairwise_tests: usize,
+    pairwise_test_count: usize,
 }
 
 impl RunGroup<'_> {
@@ -152,35 +152,36 @@ impl RunGroup<'_> {
     }
 
     /// Whether the percentile for this share of the operations is a timeout, and so only a lower bound.
-    fn is_timeout(&self, share: f64) -> bool {
+    fn is_timeout(&self, quantile: f64) -> bool {
         let timeout_share =
             |run: &Run| run.timeouts as f64 / (run.operations + run.timeouts) as f64;
-        self.median(timeout_share) > 1.0 - share
+        self.median(timeout_share) > 1.0 - quantile
     }
 
-    /// The percentile of a latency below which `share` of the operations lie, as text: `≥ 1.00 s` for a
+    /// The percentile of a latency below which the share `quantile` of the operations lie, as text: `≥ 1.00 s` for a
     /// timeout, `2.50 ms*` if many operations were aborted, and a dash if there were too few.
     pub(super) fn percentile(
         &self,
-        share: f64,
+        quantile: f64,
         latency: fn(&Run) -> Option<Latency>,
         select: fn(&Latency) -> u64,
     ) -> String {
-        self.subset_percentile(share, |_| 1.0, latency, select)
+        self.subset_percentile(quantile, |_| 1.0, latency, select)
     }
 
     /// Like [`Self::percentile`], for a latency that covers only a `fraction` of the operations,
     /// such as the reads.
     pub(super) fn subset_percentile(
         &self,
-        share: f64,
+        quantile: f64,
         fraction: fn(&Run) -> f64,
         latency: fn(&Run) -> Option<Latency>,
         select: fn(&Latency) -> u64,
     ) -> String {
         let microseconds = self.median(|run| {
-            let samples = (run.attempts() - run.aborted) as f64 * fraction(run);
-            let has_enough_samples = share <= 0.5 || (samples * (1.0 - share) * 1e3).round() >= 1e3;
+            let sample_count = (run.attempts() - run.aborted) as f64 * fraction(run);
+            let has_enough_samples =
+                quantile <= 0.5 || (sample_count * (1.0 - quantile) * 1e3).round() >= 1e3;
             let latency = latency(run)
                 .filter(|_| has_enough_samples)
                 .unwrap_or_default();
@@ -189,9 +190,13 @@ impl RunGroup<'_> {
         if microseconds.is_nan() {
             return micros(microseconds);
         }
-        let bound = if self.is_timeout(share) { "≥ " } else { "" };
+        let bound_prefix = if self.is_timeout(quantile) {
+            "≥ "
+        } else {
+            ""
+        };
         let suffix = if self.has_many_aborts() { "*" } else { "" };
-        format!("{bound}{}{suffix}", micros(microseconds))
+        format!("{bound_prefix}{}{suffix}", micros(microseconds))
     }
 
     /// The number of operations with one outcome.
@@ -214,8 +219,8 @@ impl RunGroup<'_> {
             false => f64::NAN,
         };
         // Repetitions have the same faults.
-        let faults = 0..self.first().faults.len();
-        faults
+        let fault_indexes = 0..self.first().faults.len();
+        fault_indexes
             .map(|fault_index| self.median(|run| outage(run, fault_index)))
             .collect()
     }
@@ -302,24 +307,24 @@ pub(super) fn groups(report: &Report) -> Vec<RunGroup<'_>> {
                     workload_index: workload_index.unwrap_or(groups.len()),
                     ignores_reads: false,
                     rank: None,
-                    pairwise_tests: 1,
+                    pairwise_test_count: 1,
                 });
             }
         }
     }
     // Older reports have no warning about ignored reads, but the other algorithms show them.
     let is_replication = |run: &&Run| !run.is_baseline() && Family::of(run) == Family::Replication;
-    let ratios = report
+    let read_ratios = report
         .runs
         .iter()
         .filter(is_replication)
         .map(|run| run.read_ratio);
-    let others_read = ratios.reduce(f64::min).is_some_and(|min| min > 0.0);
+    let do_others_read = read_ratios.reduce(f64::min).is_some_and(|min| min > 0.0);
     for group in &mut groups {
         group.conditions = conditions::of_group(group);
         let only_writes = group.family == Family::AtomicCommit && group.first().read_ratio == 0.0;
         group.ignores_reads =
-            group.runs.iter().all(|run| run.writes_only) || (only_writes && others_read);
+            group.runs.iter().all(|run| run.writes_only) || (only_writes && do_others_read);
     }
     rank::assign_ranks(&mut groups);
     groups
@@ -327,8 +332,8 @@ pub(super) fn groups(report: &Report) -> Vec<RunGroup<'_>> {
 
 /// The groups in the order of tables: by workload and family, the best first, and baselines last.
 pub(super) fn sorted<'a>(groups: &'a [RunGroup<'a>]) -> Vec<&'a RunGroup<'a>> {
-    let mut sorted: Vec<_> = groups.iter().collect();
-    sorted.sort_by(|a, b| {
+    let mut sorted_groups: Vec<_> = groups.iter().collect();
+    sorted_groups.sort_by(|a, b| {
         let key = |group: &RunGroup<'_>| (group.cohort(), group.rank.unwrap_or(usize::MAX));
         let is_scored = a.is_safe() && b.is_safe() && !a.first().is_baseline();
         let by_score = || rank::compare_scores(a, b);
@@ -339,7 +344,7 @@ pub(super) fn sorted<'a>(groups: &'a [RunGroup<'a>]) -> Vec<&'a RunGroup<'a>> {
             by_key
         }
     });
-    sorted
+    sorted_groups
 }
 
 /// The [`sorted`] groups, split into those that may be compared with each other.

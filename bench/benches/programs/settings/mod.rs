@@ -12,12 +12,15 @@ use std::{env, path::PathBuf, process::ExitCode, time::Duration};
 
 /// Runs the group of benchmarks that the launcher names.
 pub(crate) fn run(groups: &[(&str, fn())]) -> ExitCode {
-    let name = env::var("BENCH_GROUP").unwrap_or_default();
-    let Some((_, group)) = groups.iter().find(|(group_name, _)| *group_name == name) else {
+    let requested_name = env::var("BENCH_GROUP").unwrap_or_default();
+    let Some((_, run_group)) = groups
+        .iter()
+        .find(|(group_name, _)| *group_name == requested_name)
+    else {
         eprintln!("error: this program is started by the benchmarks; run `cargo bench`");
         return ExitCode::from(2);
     };
-    group();
+    run_group();
     ExitCode::SUCCESS
 }
 

@@ -27,7 +27,7 @@ type Options<S> = <<S as Subject>::Algorithm as Algorithm>::Options;
 pub(super) trait Subject {
     type Algorithm: Algorithm;
 
-    fn nodes(&self) -> u16;
+    fn node_count(&self) -> u16;
 
     fn options(&self) -> Options<Self> {
         Default::default()
@@ -75,7 +75,7 @@ impl<'a, S: Subject> Trial<'a, S> {
         settle_time: Duration,
         first_seed: u64,
     ) -> Result<Self, String> {
-        let members = Members::new((1..=subject.nodes()).map(NodeId));
+        let members = Members::new((1..=subject.node_count()).map(NodeId));
         let members = members.map_err(|error| error.to_string())?;
         for seed in first_seed..first_seed + MAX_SEEDS {
             let mut config = WorldConfig::constant(DELAY, crate::cost::SYNC_TIME);
@@ -143,9 +143,9 @@ impl<'a, S: Subject> Trial<'a, S> {
         )
     }
 
-    /// Takes the next step unless it is after `end`. Returns whether it did.
-    fn step(&mut self, end: Time) -> Result<bool, String> {
-        let is_due = self.world.next().is_some_and(|next| next <= end);
+    /// Takes the next step unless it is after `deadline`. Returns whether it did.
+    fn step(&mut self, deadline: Time) -> Result<bool, String> {
+        let is_due = self.world.next().is_some_and(|next| next <= deadline);
         if is_due {
             self.world.step().map_err(|error| error.to_string())?;
         }
@@ -153,21 +153,21 @@ impl<'a, S: Subject> Trial<'a, S> {
     }
 
     fn run_for(&mut self, duration: Duration) -> Result<(), String> {
-        let end = self.world.now() + duration;
+        let deadline = self.world.now() + duration;
         // Schedule an event, because the clock only advances to events.
-        self.world.call_at(end, 0);
-        while self.step(end)? {}
+        self.world.call_at(deadline, 0);
+        while self.step(deadline)? {}
         Ok(())
     }
 
-    /// Runs until the call completes or `end`. Returns whether it succeeded.
-    fn wait_for_success(&mut self, call: CallId, end: Time) -> Result<bool, String> {
+    /// Runs until the call completes or `deadline`. Returns whether it succeeded.
+    fn wait_for_success(&mut self, call: CallId, deadline: Time) -> Result<bool, String> {
         loop {
             let mut responses = self.world.take_answers().into_iter();
             if let Some((_, _, response)) = responses.find(|(_, id, _)| *id == call) {
                 return Ok(self.subject.is_done(&response));
             }
-            if !self.step(end)? {
+            if !self.step(deadline)? {
                 return Ok(false);
             }
         }
@@ -188,12 +188,12 @@ impl<'a, S: Subject> Trial<'a, S> {
         self.world.crash(index_of(node), Some(Keep::Synced));
     }
 
-    /// Kills the coordinator `steps` steps into a transaction. Returns false if the transaction
+    /// Kills the coordinator `step_count` steps into a transaction. Returns false if the transaction
     /// finishes first.
-    pub(super) fn kill_after(&mut self, steps: usize) -> Result<bool, String> {
+    pub(super) fn kill_after(&mut self, step_count: usize) -> Result<bool, String> {
         let deadline = self.world.now() + DELAY * COMPLETION_DELAYS;
         self.call(self.coordinator, CLIENTS[0])?;
-        for _ in 0..steps {
+        for _ in 0..step_count {
             if !self.step(deadline)? {
                 return Ok(false);
             }
@@ -212,15 +212,15 @@ impl<'a, S: Subject> Trial<'a, S> {
         for node in self.running_nodes().into_iter().cycle() {
             let call = self.call(node, CLIENTS[1])?;
             let is_done = self.wait_for_success(call, started_at + timeout)?;
-            let waited = self.world.now().since(started_at);
+            let elapsed = self.world.now().since(started_at);
             if is_done {
-                return Ok(Some(waited));
+                return Ok(Some(elapsed));
             }
-            if waited >= timeout {
+            if elapsed >= timeout {
                 break;
             }
             // The pauses add at most 1 % to the measurement.
-            self.run_for(DELAY.max(waited / 100))?;
+            self.run_for(DELAY.max(elapsed / 100))?;
         }
         Ok(None)
     }
@@ -235,8 +235,9 @@ impl<'a, S: Subject> Trial<'a, S> {
     /// How many machines have a transaction in doubt.
     pub(super) fn count_nodes_in_doubt(&self) -> usize {
         let running_nodes = self.running_nodes().into_iter();
-        let unresolved = running_nodes.filter_map(|node| self.world.protocol(node)?.unresolved());
-        unresolved
+        let unresolved_by_node =
+            running_nodes.filter_map(|node| self.world.protocol(node)?.unresolved());
+        unresolved_by_node
             .filter(|transactions| transactions.in_doubt > 0)
             .count()
     }

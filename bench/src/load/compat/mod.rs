@@ -24,36 +24,42 @@ const ATTEMPTS_PER_TIMEOUT: u32 = 4;
 
 /// A router for each group, and for the reads and the writes of each site.
 pub(super) struct Routers {
-    unlocated: Vec<Router>,
+    unlocated_routers: Vec<Router>,
     sites: Vec<[Vec<Router>; 2]>,
 }
 
 impl Routers {
-    pub(super) fn new(initial_nodes: impl Iterator<Item = NodeId>, nodes: u16) -> Self {
+    pub(super) fn new(initial_nodes: impl Iterator<Item = NodeId>, node_count: u16) -> Self {
         Self {
-            unlocated: initial_nodes
-                .map(|node| Router::from(node, nodes))
+            unlocated_routers: initial_nodes
+                .map(|node| Router::from(node, node_count))
                 .collect(),
             sites: Vec::new(),
         }
     }
 
-    pub(super) fn set_sites(&mut self, nearest: &[NodeId]) {
-        let routers = |node| {
-            self.unlocated
+    pub(super) fn set_sites(&mut self, nearest_nodes: &[NodeId]) {
+        let new_routers = |node| {
+            self.unlocated_routers
                 .iter()
                 .map(|group_router| Router::from(node, group_router.nodes()))
                 .collect()
         };
-        self.sites = nearest
+        self.sites = nearest_nodes
             .iter()
-            .map(|node| [routers(*node), routers(*node)])
+            .map(|node| [new_routers(*node), new_routers(*node)])
             .collect();
     }
 
-    pub(super) fn grow(&self, nodes: u16) {
-        for router in self.sites.iter().flatten().flatten().chain(&self.unlocated) {
-            router.grow(nodes);
+    pub(super) fn grow(&self, node_count: u16) {
+        for router in self
+            .sites
+            .iter()
+            .flatten()
+            .flatten()
+            .chain(&self.unlocated_routers)
+        {
+            router.grow(node_count);
         }
     }
 }
@@ -65,13 +71,20 @@ impl Groups {
         note = "`net_quic::Client` routes the calls of a load"
     )]
     pub fn route(&self, client: u32, group: usize, kind: Kind) -> (Replica, &Router) {
-        let from = self.site_of(client);
-        let router = match from {
+        let client_site = self.site_of(client);
+        let router = match client_site {
             None => self.router(group),
             Some(site) => &self.routers.sites[site][usize::from(kind == Kind::Write)][group],
         };
         let node = router.preferred();
-        (Replica { group, node, from }, router)
+        (
+            Replica {
+                group,
+                node,
+                from: client_site,
+            },
+            router,
+        )
     }
 
     /// Directs the routers of every site to their nearest node again.
@@ -80,11 +93,11 @@ impl Groups {
         note = "`net_quic::Client` routes the calls of a load"
     )]
     pub fn return_to_nearest(&self) {
-        for (routers, nearest) in self.routers.sites.iter().zip(self.sites()) {
+        for (routers, nearest_node) in self.routers.sites.iter().zip(self.sites()) {
             routers
                 .iter()
                 .flatten()
-                .for_each(|router| router.prefer(nearest));
+                .for_each(|router| router.prefer(nearest_node));
         }
     }
 
@@ -94,7 +107,7 @@ impl Groups {
         note = "`net_quic::Client` routes the calls of a load"
     )]
     pub fn router(&self, group: usize) -> &Router {
-        &self.routers.unlocated[group]
+        &self.routers.unlocated_routers[group]
     }
 
     /// The replica that this router selects.
@@ -184,13 +197,14 @@ mod tests {
     #[test]
     fn a_redirect_moves_only_the_writes_of_one_site() {
         let groups = Groups::new(1, 3).with_sites(&[NodeId(2), NodeId(3)], 4);
-        let nodes = |kind| [0, 1, 2, 3, 4].map(|client| groups.route(client, 0, kind).0.node.0);
-        assert_eq!(nodes(Kind::Write), [2, 3, 2, 3, 1]);
+        let routed_nodes =
+            |kind| [0, 1, 2, 3, 4].map(|client| groups.route(client, 0, kind).0.node.0);
+        assert_eq!(routed_nodes(Kind::Write), [2, 3, 2, 3, 1]);
         let (replica, router) = groups.route(1, 0, Kind::Write);
         router.redirected(replica.node, Some(NodeId(1)));
-        assert_eq!(nodes(Kind::Write), [2, 1, 2, 1, 1]);
-        assert_eq!(nodes(Kind::Read), [2, 3, 2, 3, 1]);
+        assert_eq!(routed_nodes(Kind::Write), [2, 1, 2, 1, 1]);
+        assert_eq!(routed_nodes(Kind::Read), [2, 3, 2, 3, 1]);
         groups.return_to_nearest();
-        assert_eq!(nodes(Kind::Write), [2, 3, 2, 3, 1]);
+        assert_eq!(routed_nodes(Kind::Write), [2, 3, 2, 3, 1]);
     }
 }

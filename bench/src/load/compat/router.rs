@@ -13,35 +13,35 @@ use std::{
     note = "`net_quic::Client` routes the calls of a load"
 )]
 pub struct Router {
-    nodes: AtomicU16,
+    node_count: AtomicU16,
     preferred: AtomicU16,
     /// When that node last responded, in microseconds since the start of the run.
     responded_at_us: AtomicU64,
 }
 
 impl Router {
-    /// Creates a router over `nodes` nodes that starts with node 1.
-    pub const fn new(nodes: u16) -> Self {
-        Self::from(NodeId(1), nodes)
+    /// Creates a router over `node_count` nodes that starts with node 1.
+    pub const fn new(node_count: u16) -> Self {
+        Self::from(NodeId(1), node_count)
     }
 
-    /// Creates a router over `nodes` nodes that starts with `first`.
-    pub const fn from(first: NodeId, nodes: u16) -> Self {
+    /// Creates a router over `node_count` nodes that starts with `first_node`.
+    pub const fn from(first_node: NodeId, node_count: u16) -> Self {
         Self {
-            nodes: AtomicU16::new(nodes),
-            preferred: AtomicU16::new(first.0),
+            node_count: AtomicU16::new(node_count),
+            preferred: AtomicU16::new(first_node.0),
             responded_at_us: AtomicU64::new(0),
         }
     }
 
     /// Returns the number of nodes.
     pub fn nodes(&self) -> u16 {
-        self.nodes.load(Relaxed)
+        self.node_count.load(Relaxed)
     }
 
     /// Sets the number of nodes.
-    pub fn grow(&self, nodes: u16) {
-        self.nodes.fetch_max(nodes, Relaxed);
+    pub fn grow(&self, node_count: u16) {
+        self.node_count.fetch_max(node_count, Relaxed);
     }
 
     /// The node to call now.
@@ -73,11 +73,11 @@ impl Router {
 
     /// Moves clients from `node` to the next node, unless another client has already moved them.
     pub fn away_from(&self, node: NodeId) {
-        let next = node.0 % self.nodes() + 1;
+        let next_node = node.0 % self.nodes() + 1;
         // Losing this race is fine: another client has moved on from the same node.
         let _ = self
             .preferred
-            .compare_exchange(node.0, next, Relaxed, Relaxed);
+            .compare_exchange(node.0, next_node, Relaxed, Relaxed);
     }
 
     /// Follows a redirect from `node`, or moves on if it names no valid leader.
@@ -100,12 +100,12 @@ mod tests {
     #[test]
     fn clients_rotate_through_the_nodes() {
         let router = Router::new(3);
-        let mut visited = Vec::new();
+        let mut visited_nodes = Vec::new();
         for _ in 0..4 {
-            visited.push(router.preferred().0);
+            visited_nodes.push(router.preferred().0);
             router.away_from(router.preferred());
         }
-        assert_eq!(visited, [1, 2, 3, 1]);
+        assert_eq!(visited_nodes, [1, 2, 3, 1]);
     }
 
     #[test]

@@ -25,7 +25,7 @@ pub(super) struct Metric {
     /// Whether higher is better.
     pub(super) is_higher_better: bool,
     pub(super) select: fn(&Run) -> f64,
-    by_second: Option<BySecond>,
+    by_second: Option<PerSecondAggregation>,
     /// Single runs of the same system differ by less than this factor.
     noise_factor: f64,
     /// A smaller absolute difference is never large, whatever its factor.
@@ -37,7 +37,7 @@ pub(super) struct Metric {
 
 /// How a metric is computed for one second of a run.
 #[derive(Clone, Copy)]
-enum BySecond {
+enum PerSecondAggregation {
     /// The run's figure is the mean of its seconds. Their median would hide a stall.
     Mean(fn(&Run, &TimelinePoint) -> f64),
     /// The median second represents the run.
@@ -63,22 +63,22 @@ impl Metric {
         }
     }
 
-    const fn with_by_second(self, aggregation: BySecond) -> Self {
+    const fn with_by_second(self, aggregation: PerSecondAggregation) -> Self {
         Self {
             by_second: Some(aggregation),
             ..self
         }
     }
 
-    /// This metric's part of [`ALPHA`] in one of `rows` rows: a weighted Bonferroni correction.
+    /// This metric's part of [`ALPHA`] in one of `row_count` rows: a weighted Bonferroni correction.
     /// Throughput gets half, so that the many other metrics do not weaken its test.
-    pub(super) fn alpha(&self, rows: usize) -> f64 {
+    pub(super) fn alpha(&self, row_count: usize) -> f64 {
         let metric_count = if self.is_higher_better {
             1
         } else {
             METRICS.len() - 1
         };
-        ALPHA / (2 * rows * metric_count) as f64
+        ALPHA / (2 * row_count * metric_count) as f64
     }
 
     pub(super) fn verdict(&self, direction: Option<Direction>) -> Call {
@@ -91,14 +91,14 @@ impl Metric {
         }
     }
 
-    /// Whether two single runs differ by more than the noise of any of `rows` such pairs.
-    pub(super) fn is_large_difference(&self, old: f64, new: f64, rows: usize) -> bool {
+    /// Whether two single runs differ by more than the noise of any of `row_count` such pairs.
+    pub(super) fn is_large_difference(&self, old: f64, new: f64, row_count: usize) -> bool {
         // The scatter is a rough estimate, so its tails are those of few degrees of freedom.
-        let quantile = |rows: usize| critical_value(8, ALPHA / rows as f64);
+        let quantile = |row_count: usize| critical_value(8, ALPHA / row_count as f64);
         let (lower, higher) = (old.min(new), old.max(new));
         higher - lower > self.min_difference
             && higher > self.noise_factor * lower
-            && higher > self.noise_factor.powf(quantile(rows) / quantile(1)) * lower
+            && higher > self.noise_factor.powf(quantile(row_count) / quantile(1)) * lower
     }
 
     /// Whether most pairs of one run from each report differ by a large factor in the same
@@ -120,9 +120,14 @@ impl Metric {
     }
 
     /// The ratio of two groups, from the seconds of their runs. None when there are too few seconds.
-    pub(super) fn ratio_of_seconds(&self, a: &RunGroup<'_>, b: &RunGroup<'_>) -> Option<Estimate> {
+    pub(super) fn ratio_of_seconds(
+        &self,
+        first_group: &RunGroup<'_>,
+        second_group: &RunGroup<'_>,
+    ) -> Option<Estimate> {
         let aggregation = self.by_second?;
-        let (BySecond::Mean(select) | BySecond::Median(select)) = aggregation;
+        let (PerSecondAggregation::Mean(select) | PerSecondAggregation::Median(select)) =
+            aggregation;
         let samples_by_second = |group: &RunGroup<'_>| -> Vec<f64> {
             let points = group.runs.iter().flat_map(|run| {
                 let points = run.timeline.iter();
@@ -130,13 +135,18 @@ impl Metric {
             });
             points.filter(|figure| !figure.is_nan()).collect()
         };
-        let (after, before) = (samples_by_second(b), samples_by_second(a));
+        let (after, before) = (
+            samples_by_second(second_group),
+            samples_by_second(first_group),
+        );
         if after.len().min(before.len()) < MIN_SAMPLE_SECONDS {
             return None;
         }
         match aggregation {
-            BySecond::Mean(_) => statistics::ratio_of_means(&after, &before, CONFIDENCE, SEED),
-            BySecond::Median(_) => statistics::ratio(&after, &before, CONFIDENCE, SEED),
+            PerSecondAggregation::Mean(_) => {
+                statistics::ratio_of_means(&after, &before, CONFIDENCE, SEED)
+            }
+            PerSecondAggregation::Median(_) => statistics::ratio(&after, &before, CONFIDENCE, SEED),
         }
     }
 }
@@ -147,10 +157,10 @@ pub(super) const THROUGHPUT: Metric = Metric {
         run.throughput_ops
     })
 }
-.with_by_second(BySecond::Mean(|run, point| {
+.with_by_second(PerSecondAggregation::Mean(|run, point| {
     // The last second may have been cut short.
-    let length = (run.seconds - f64::from(point.second)).clamp(0.1, 1.0);
-    point.operations as f64 / length
+    let length_s = (run.seconds - f64::from(point.second)).clamp(0.1, 1.0);
+    point.operations as f64 / length_s
 }));
 
 pub(super) const METRICS: [Metric; 13] = [
@@ -158,11 +168,15 @@ pub(super) const METRICS: [Metric; 13] = [
     Metric::new("p50", micros, 2.0, |run| {
         response_time(run, |latency| latency.p50)
     })
-    .with_by_second(BySecond::Median(|_, point| micros_or_nan(point.p50))),
+    .with_by_second(PerSecondAggregation::Median(|_, point| {
+        micros_or_nan(point.p50)
+    })),
     Metric::new("p99", micros, TAIL_SCATTER, |run| {
         response_time(run, |latency| latency.p99)
     })
-    .with_by_second(BySecond::Median(|_, point| micros_or_nan(point.p99))),
+    .with_by_second(PerSecondAggregation::Median(|_, point| {
+        micros_or_nan(point.p99)
+    })),
     // A single pause of the machine can determine this percentile.
     Metric::new("p99.9", micros, f64::INFINITY, |run| {
         response_time(run, |latency| latency.p999)
@@ -184,7 +198,7 @@ pub(super) const METRICS: [Metric; 13] = [
         min_difference: 1.0,
         ..Metric::new(
             "idle CPU",
-            |used| format!("{used:.1} %"),
+            |used_percent| format!("{used_percent:.1} %"),
             2.0,
             |run| run.idle_cores.map_or(f64::NAN, |cores| cores * 100.0),
         )

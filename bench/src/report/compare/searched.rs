@@ -60,8 +60,10 @@ pub(super) fn compare(first: &Report, second: &Report, alpha: f64, comparison: &
         match rate_change(&subject, &before, &after, alpha) {
             Some(difference) => comparison.differences.push(difference),
             None => {
-                let (old, new) = (before.rate_text(), after.rate_text());
-                let line = format!("{subject}: {old} in the first, {new} in the second");
+                let (old_rate_text, new_rate_text) = (before.rate_text(), after.rate_text());
+                let line = format!(
+                    "{subject}: {old_rate_text} in the first, {new_rate_text} in the second"
+                );
                 comparison.left_out.push(line);
             }
         }
@@ -91,7 +93,12 @@ fn matching_searches<'a>(
 /// A run of the variant, such as `raft:reads=lease`, under conditions that both reports have.
 fn comparable_run<'a>(first: &'a Report, second: &Report, variant: &str) -> Option<&'a Run> {
     let mut runs = first.runs.iter().filter(|run| run.variant() == variant);
-    runs.find(|a| second.runs.iter().any(|b| is_repetition(a, b)))
+    runs.find(|first_run| {
+        second
+            .runs
+            .iter()
+            .any(|second_run| is_repetition(first_run, second_run))
+    })
 }
 
 /// Returns `None` if a search found no rate, or stopped at a rate that could not be measured, so
@@ -103,11 +110,11 @@ fn rate_change(
     alpha: f64,
 ) -> Option<Change> {
     let medians = [before.rate?, after.rate?];
-    let rates = |search_result: &SearchResult<'_>| -> Vec<f64> {
+    let rates_of = |search_result: &SearchResult<'_>| -> Vec<f64> {
         let searches = search_result.searches.iter();
         searches.filter_map(|search| search.rate).collect()
     };
-    let (old_rates, new_rates) = (rates(before), rates(after));
+    let (old_rates, new_rates) = (rates_of(before), rates_of(after));
     let has_enough_repetitions = old_rates.len().min(new_rates.len()) >= MIN_REPETITIONS;
     let ratio = student::ratio(&new_rates, &old_rates, alpha)
         .filter(|_| has_enough_repetitions)
@@ -123,10 +130,12 @@ fn rate_change(
         Some(Direction::Higher) => (new_rates.clone(), before.max_possible_rates()),
         None => (new_rates.clone(), old_rates.clone()),
     };
-    let value = median(&conservative_rates.0)? / median(&conservative_rates.1)?;
+    let conservative_ratio = median(&conservative_rates.0)? / median(&conservative_rates.1)?;
     let conservative_estimate = Estimate {
-        value,
-        interval: ratio.interval.map(|_| (value, value)),
+        value: conservative_ratio,
+        interval: ratio
+            .interval
+            .map(|_| (conservative_ratio, conservative_ratio)),
     };
     let is_certain =
         direction.is_none() || direction_beyond_noise(&conservative_estimate) == direction;

@@ -7,12 +7,12 @@ use crate::report::model::{
 use rand_distr::{Distribution, LogNormal};
 use rand_pcg::Pcg64;
 
-const SAMPLE: &str = include_str!("../../../testdata/report.json");
+const SAMPLE_REPORT_JSON: &str = include_str!("../../../testdata/report.json");
 
 /// Builds runs that are slowed by the factor `slowdown`. Both the runs and their seconds vary by
 /// `noise`.
 fn report(repetitions: u32, slowdown: f64, noise: f64, seed: u64) -> Report {
-    let mut report: Report = serde_json::from_str(SAMPLE).unwrap();
+    let mut report: Report = serde_json::from_str(SAMPLE_REPORT_JSON).unwrap();
     let mut run = report.runs.swap_remove(0);
     run.verdict.valid = true;
     run.check = None;
@@ -55,9 +55,9 @@ fn count_failures_and_regressions(repetitions: u32, slowdown: f64, noise: f64) -
             Diff::between(&first, &second)
         })
         .collect();
-    let failed = comparisons.iter().filter(|c| c.worse_by(0.05).count() > 0);
-    let regressions = comparisons.iter().filter(|c| c.worse_by(0.0).count() > 0);
-    (failed.count(), regressions.count())
+    let failed_comparisons = comparisons.iter().filter(|c| c.worse_by(0.05).count() > 0);
+    let regressed_comparisons = comparisons.iter().filter(|c| c.worse_by(0.0).count() > 0);
+    (failed_comparisons.count(), regressed_comparisons.count())
 }
 
 #[test]
@@ -117,8 +117,8 @@ fn ten_percent_faster_is_better_and_passes() {
     let (first, second) = (report(7, 1.1, 0.02, 1), report(7, 1.0, 0.02, 2));
     let comparison = Diff::between(&first, &second);
     assert_eq!(comparison.worse_by(0.0).count(), 0);
-    let better = comparison.differences.iter();
-    assert!(better.filter(|d| d.call == Call::Better).count() >= 3);
+    let differences = comparison.differences.iter();
+    assert!(differences.filter(|d| d.call == Call::Better).count() >= 3);
 }
 
 /// Simulates other programs being busy while the second report was measured.
@@ -172,9 +172,12 @@ fn metric_missing_on_one_side_is_listed_and_not_treated_as_zero() {
     }
     let comparison = Diff::between(&first, &second);
     for metric in ["p50", "p99", "CPU/op"] {
-        let expected = format!("{metric}: not measured in the second");
+        let expected_suffix = format!("{metric}: not measured in the second");
         let mut left_out = comparison.left_out.iter();
-        assert!(left_out.any(|line| line.ends_with(&expected)), "{metric}");
+        assert!(
+            left_out.any(|line| line.ends_with(&expected_suffix)),
+            "{metric}"
+        );
     }
     assert!(!comparison.is_empty(), "throughput is there");
 }
@@ -192,9 +195,9 @@ fn newly_invalid_run_fails_the_comparison() {
     for report in [&mut first, &mut second] {
         report.runs[0].algorithm = "echo".into();
     }
-    let invalidated = Diff::invalidated(&first, &second);
+    let invalidations = Diff::invalidated(&first, &second);
     assert!(
-        invalidated.is_empty(),
+        invalidations.is_empty(),
         "the machine is not what is compared"
     );
 }
@@ -249,9 +252,9 @@ fn one_sided_and_invalid_results_are_listed_but_not_compared() {
     let comparison = Diff::between(&first, &second);
     assert!(comparison.differences.is_empty());
     assert_eq!(comparison.left_out.len(), 2);
-    let mut invalid = report(7, 1.0, 0.02, 2);
-    invalid.runs[3].verdict.valid = false;
-    let comparison = Diff::between(&first, &invalid);
+    let mut invalid_report = report(7, 1.0, 0.02, 2);
+    invalid_report.runs[3].verdict.valid = false;
+    let comparison = Diff::between(&first, &invalid_report);
     assert!(comparison.differences.is_empty());
     assert!(comparison.render().contains("invalid"));
 }
@@ -351,10 +354,22 @@ fn service_that_does_not_come_back_in_four_of_five_runs_is_worse() {
 
 #[test]
 fn difference_within_the_variation_between_runs_is_inconclusive() {
-    let (short, long) = (Some(300.0), Some(3_000.0));
+    let (short_outage, long_outage) = (Some(300.0), Some(3_000.0));
     let (before, after) = (
-        [short, short, short, long, long],
-        [long, long, long, short, short],
+        [
+            short_outage,
+            short_outage,
+            short_outage,
+            long_outage,
+            long_outage,
+        ],
+        [
+            long_outage,
+            long_outage,
+            long_outage,
+            short_outage,
+            short_outage,
+        ],
     );
     assert_eq!(outage_verdict(&before, &after), Some(Call::Open));
 }
@@ -395,19 +410,25 @@ const STARVED_REASON: &str = "starved: free clients sent up to 5000 µs late";
 fn starved_attempt_does_not_hide_a_proven_regression() {
     let verdicts = |before: &Report, after: &Report| search_verdicts(before, after).0;
     let five_searches = |rate| search_report(&[Some(rate); 5], SLOW_REASON);
-    let mut slower = five_searches(3_000.0);
-    slower.searches[4].steps[0].failure = Some(Failure::Inconclusive);
-    assert_eq!(verdicts(&five_searches(5_000.0), &slower), [Call::Worse]);
+    let mut slower_report = five_searches(3_000.0);
+    slower_report.searches[4].steps[0].failure = Some(Failure::Inconclusive);
+    assert_eq!(
+        verdicts(&five_searches(5_000.0), &slower_report),
+        [Call::Worse]
+    );
 
     let single_search = |rate| search_report(&[Some(rate)], SLOW_REASON);
-    let mut slower = single_search(950.0);
-    let mut starved = slower.searches[0].steps[0].clone();
-    (starved.rate, starved.failure) = (1_000.0, Some(Failure::Inconclusive));
-    slower.searches[0].steps[0].rate = 1_050.0;
-    slower.searches[0].steps.push(starved);
-    assert_eq!(verdicts(&single_search(5_000.0), &slower), [Call::Worse]);
+    let mut slower_report = single_search(950.0);
+    let mut starved_step = slower_report.searches[0].steps[0].clone();
+    (starved_step.rate, starved_step.failure) = (1_000.0, Some(Failure::Inconclusive));
+    slower_report.searches[0].steps[0].rate = 1_050.0;
+    slower_report.searches[0].steps.push(starved_step);
     assert_eq!(
-        verdicts(&single_search(1_200.0), &slower),
+        verdicts(&single_search(5_000.0), &slower_report),
+        [Call::Worse]
+    );
+    assert_eq!(
+        verdicts(&single_search(1_200.0), &slower_report),
         [],
         "it may hold 1,050"
     );
@@ -415,25 +436,25 @@ fn starved_attempt_does_not_hide_a_proven_regression() {
 
 #[test]
 fn search_that_no_longer_finds_a_rate_fails_the_comparison() {
-    let invalidated = |before, after, reason| {
+    let invalidations = |before, after, reason| {
         let (before, after) = (
             search_report(&[before], SLOW_REASON),
             search_report(&[after], reason),
         );
         Diff::invalidated(&before, &after)
     };
-    let messages = invalidated(Some(5_000.0), None, SLOW_REASON);
+    let messages = invalidations(Some(5_000.0), None, SLOW_REASON);
     assert_eq!(messages.len(), 1);
     assert!(messages[0].starts_with("raft: a search found no rate"));
-    let messages = invalidated(Some(5_000.0), None, STARVED_REASON);
+    let messages = invalidations(Some(5_000.0), None, STARVED_REASON);
     assert!(
         messages[0].starts_with("raft: a search could not measure")
             && messages[0].contains(STARVED_REASON),
         "{messages:?}"
     );
-    assert!(invalidated(None, Some(5_000.0), SLOW_REASON).is_empty());
+    assert!(invalidations(None, Some(5_000.0), SLOW_REASON).is_empty());
     assert!(
-        invalidated(None, None, SLOW_REASON).is_empty(),
+        invalidations(None, None, SLOW_REASON).is_empty(),
         "it was so before"
     );
     let (before, mut after) = (
@@ -441,19 +462,19 @@ fn search_that_no_longer_finds_a_rate_fails_the_comparison() {
         search_report(&[None], SLOW_REASON),
     );
     after.runs[0].nodes += 2;
-    let invalidated = Diff::invalidated(&before, &after);
-    assert!(invalidated.is_empty(), "more nodes hold less");
+    let invalidations = Diff::invalidated(&before, &after);
+    assert!(invalidations.is_empty(), "more nodes hold less");
 }
 
 /// The verdicts on the searched rate, and the number of other metrics compared.
 fn search_verdicts(first: &Report, second: &Report) -> (Vec<Call>, usize) {
     let comparison = Diff::between(first, second);
-    let (rates, other_metrics): (Vec<_>, Vec<_>) = comparison
+    let (rate_changes, other_metrics): (Vec<_>, Vec<_>) = comparison
         .differences
         .iter()
         .partition(|difference| difference.metric == "highest rate");
     (
-        rates.iter().map(|rate| rate.call).collect(),
+        rate_changes.iter().map(|rate| rate.call).collect(),
         other_metrics.len(),
     )
 }
@@ -467,9 +488,9 @@ fn searches_compare_the_rate_once_and_latencies_only_at_equal_rates() {
     assert_eq!(compare_rates(5_000.0, 4_560.0), (vec![Call::Open], 0));
     assert_eq!(compare_rates(5_000.0, 8_000.0), (vec![Call::Better], 0));
     assert_eq!(compare_rates(5_000.0, 3_000.0), (vec![Call::Worse], 0));
-    let (rate, other_metrics) = compare_rates(5_000.0, 5_000.0);
-    assert_eq!(rate, [Call::Open]);
-    assert!(other_metrics > 3, "latencies and costs");
+    let (rate_verdicts, other_metric_count) = compare_rates(5_000.0, 5_000.0);
+    assert_eq!(rate_verdicts, [Call::Open]);
+    assert!(other_metric_count > 3, "latencies and costs");
     let five_searches = |rate: f64| {
         search_report(
             &[0.99, 1.0, 1.0, 1.0, 1.01].map(|factor| Some(factor * rate)),
@@ -487,22 +508,25 @@ fn searches_compare_the_rate_once_and_latencies_only_at_equal_rates() {
 
 #[test]
 fn rate_limited_by_the_clients_is_not_a_regression() {
-    let (fast, starved) = (
+    let (fast_report, starved_report) = (
         search_report(&[Some(5_000.0)], SLOW_REASON),
         search_report(&[Some(3_000.0)], STARVED_REASON),
     );
-    assert_eq!(search_verdicts(&fast, &starved).0, []);
-    let text = Diff::between(&fast, &starved).render();
+    assert_eq!(search_verdicts(&fast_report, &starved_report).0, []);
+    let text = Diff::between(&fast_report, &starved_report).render();
     assert!(
         text.contains("5 000 in the first, at least 3 000 in the second"),
         "{text}"
     );
     // The second result is a regression from a rate of at least 5,000.
-    let (starved, slow) = (
+    let (starved_report, slow_report) = (
         search_report(&[Some(5_000.0)], STARVED_REASON),
         search_report(&[Some(3_000.0)], SLOW_REASON),
     );
-    assert_eq!(search_verdicts(&starved, &slow).0, [Call::Worse]);
+    assert_eq!(
+        search_verdicts(&starved_report, &slow_report).0,
+        [Call::Worse]
+    );
 }
 
 #[test]
@@ -558,10 +582,10 @@ fn missing_algorithm_is_reported_unlike_a_missing_baseline_or_a_new_row() {
         algorithm: name.into(),
         ..small_report.runs[0].clone()
     }));
-    let missing = Diff::between(&full_report, &small_report).missing;
+    let missing_rows = Diff::between(&full_report, &small_report).missing;
     assert!(
-        matches!(&missing[..], [row] if row.starts_with("paxos")),
-        "{missing:?}"
+        matches!(&missing_rows[..], [row] if row.starts_with("paxos")),
+        "{missing_rows:?}"
     );
     assert!(
         Diff::between(&small_report, &full_report)
@@ -572,10 +596,13 @@ fn missing_algorithm_is_reported_unlike_a_missing_baseline_or_a_new_row() {
 
 #[test]
 fn different_loads_are_named_and_not_compared() {
-    let old = report(5, 1.0, 0.02, 1);
-    let mut new = old.clone();
-    new.runs.iter_mut().for_each(|run| run.load.version = 2);
-    let diff = Diff::between(&old, &new);
+    let old_report = report(5, 1.0, 0.02, 1);
+    let mut new_report = old_report.clone();
+    new_report
+        .runs
+        .iter_mut()
+        .for_each(|run| run.load.version = 2);
+    let diff = Diff::between(&old_report, &new_report);
     assert!(diff.is_empty());
     assert!(
         diff.render()

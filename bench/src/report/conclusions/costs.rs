@@ -30,28 +30,31 @@ pub(super) fn explanation(
         .conflict_cause()
         .or_else(|| pair.cpu_cause(machine))
         .or_else(|| pair.stage_cause());
-    let name = slower.first().title();
+    let slower_title = slower.first().title();
     let mut costs = Vec::from_iter(
         pair.describe_higher_count("messages", |group| group.cost(|cost| cost.messages)),
     );
     costs.extend(pair.describe_higher_count("syncs", |group| group.cost(|cost| cost.syncs)));
     if cause.is_none() {
-        costs.extend(pair.describe_higher_count("retries", retries));
-        costs.extend(pair.clearly_higher_cost(cpu_time).map(describe_cpu_time));
+        costs.extend(pair.describe_higher_count("retries", retries_per_operation));
+        costs.extend(
+            pair.clearly_higher_cost(cpu_us_per_operation)
+                .map(describe_cpu_time),
+        );
     }
     match (cause, join_with_and(&costs).as_str()) {
-        (Some(cause), "") => format!("The likely cause: {name} {cause}."),
+        (Some(cause), "") => format!("The likely cause: {slower_title} {cause}."),
         (Some(cause), costs) => {
-            format!("The likely cause: {name} {cause}, with {costs} per operation.")
+            format!("The likely cause: {slower_title} {cause}, with {costs} per operation.")
         }
         (None, "") => "No measured cost explains the difference.".to_owned(),
         (None, costs) => {
-            format!("The cause is not identified; per operation, {name} needs {costs}.")
+            format!("The cause is not identified; per operation, {slower_title} needs {costs}.")
         }
     }
 }
 
-fn retries(group: &RunGroup<'_>) -> f64 {
+fn retries_per_operation(group: &RunGroup<'_>) -> f64 {
     // Older reports count only the aborts.
     group.median(|run| {
         run.per_operation
@@ -60,7 +63,7 @@ fn retries(group: &RunGroup<'_>) -> f64 {
     })
 }
 
-fn cpu_time(group: &RunGroup<'_>) -> f64 {
+fn cpu_us_per_operation(group: &RunGroup<'_>) -> f64 {
     group.cost(|cost| cost.cpu_us)
 }
 
@@ -83,15 +86,15 @@ impl RankedPair<'_> {
     /// Whether a slowdown by this factor accounts for the gap. Open loops are ranked by their tails,
     /// which mean costs cannot explain.
     fn is_explained_by(&self, slowdown: f64) -> bool {
-        let gap = self.ahead.goodput() / self.behind.goodput();
-        self.behind.first().rate.is_none() && slowdown >= gap.powf(MIN_EXPLAINED_SHARE)
+        let goodput_ratio = self.ahead.goodput() / self.behind.goodput();
+        self.behind.first().rate.is_none() && slowdown >= goodput_ratio.powf(MIN_EXPLAINED_SHARE)
     }
 
     fn conflict_cause(&self) -> Option<String> {
         if self.behind.livelocks() > 0 && self.behind.goodput() == 0.0 {
             return Some("retries without ever completing an operation".to_owned());
         }
-        let (higher, lower) = self.clearly_higher_cost(retries)?;
+        let (higher, lower) = self.clearly_higher_cost(retries_per_operation)?;
         self.is_explained_by((1.0 + higher) / (1.0 + lower))
             .then(|| {
                 let (higher, lower) = (decimals(higher, 2), decimals(lower, 2));
@@ -100,7 +103,10 @@ impl RankedPair<'_> {
     }
 
     fn cpu_cause(&self, machine: &Environment) -> Option<String> {
-        let (higher, lower) = (cpu_time(self.behind), cpu_time(self.ahead));
+        let (higher, lower) = (
+            cpu_us_per_operation(self.behind),
+            cpu_us_per_operation(self.ahead),
+        );
         let busy_cores = higher * self.behind.goodput() / 1e6;
         // The cores of this machine do not limit nodes on other hosts.
         let is_local = self.behind.first().placement == "same host";

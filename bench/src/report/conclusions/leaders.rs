@@ -49,7 +49,7 @@ pub(super) fn sentence(
     environment: &Environment,
     with_explanation: bool,
 ) -> String {
-    let best = ranked_groups[0];
+    let best_group = ranked_groups[0];
     if ranked_groups.iter().all(|group| group.goodput() == 0.0) {
         let names: Vec<_> = ranked_groups
             .iter()
@@ -57,16 +57,16 @@ pub(super) fn sentence(
             .collect();
         return format!("{} completed no operation.", join_with_and(&names));
     }
-    let (tied_groups, slower_groups) =
-        ranked_groups.split_at(ranked_groups.partition_point(|group| group.rank == best.rank));
+    let (tied_groups, slower_groups) = ranked_groups
+        .split_at(ranked_groups.partition_point(|group| group.rank == best_group.rank));
     let mut text = match (tied_groups, slower_groups) {
         ([_], []) => {
             return format!(
                 "{} has no rival under the same conditions.",
-                describe_group(best)
+                describe_group(best_group)
             );
         }
-        ([_], _) => format!("{} leads.", describe_group(best)),
+        ([_], _) => format!("{} leads.", describe_group(best_group)),
         _ => tie_sentence(tied_groups),
     };
     // A leader with noisy runs may be ahead of nobody, so name only pairs that are resolved.
@@ -102,12 +102,12 @@ pub(super) fn sentence(
         winner.first().title()
     };
     // Without repetitions the noise was not measured, and the ranks rest on its usual size.
-    let noise = match winner.runs.len().min(runner_up.runs.len()) {
+    let noise_phrase = match winner.runs.len().min(runner_up.runs.len()) {
         1 => "the usual noise of single runs",
         _ => "the noise between the repetitions",
     };
     text.push_str(&format!(
-        " {subject} beats {}, which exceeds {noise}.",
+        " {subject} beats {}, which exceeds {noise_phrase}.",
         join_with_and(&margins)
     ));
     if with_explanation {
@@ -126,7 +126,7 @@ fn tie_sentence(tied_groups: &[&RunGroup<'_>]) -> String {
         .iter()
         .map(|group| describe_group(group))
         .collect();
-    let gap =
+    let gap_phrase =
         ratio(tied_groups[0], tied_groups[tied_groups.len() - 1]).map(|ratio| match ratio < 2.0 {
             true => format!(" of {}", percent(ratio - 1.0)),
             false => format!(" of {}", format_factor(ratio)),
@@ -141,13 +141,13 @@ fn tie_sentence(tied_groups: &[&RunGroup<'_>]) -> String {
     format!(
         "The order of {} is not resolved: their difference{} is within the noise{remedy}.",
         join_with_and(&names),
-        gap.unwrap_or_default()
+        gap_phrase.unwrap_or_default()
     )
 }
 
 /// The same for the two highest rates that searches found, as a sentence with a space in front.
 pub(super) fn search_lead_sentence(first: &SearchResult<'_>, second: &SearchResult<'_>) -> String {
-    let Some((best, runner_up)) = first.rate.zip(second.rate) else {
+    let Some((best_rate, runner_up_rate)) = first.rate.zip(second.rate) else {
         return String::new();
     };
     if second.is_limit_unknown() {
@@ -156,11 +156,11 @@ pub(super) fn search_lead_sentence(first: &SearchResult<'_>, second: &SearchResu
             second.algorithm
         );
     }
-    match best > THROUGHPUT_SCATTER * runner_up && first.range.0 > second.range.1 {
+    match best_rate > THROUGHPUT_SCATTER * runner_up_rate && first.range.0 > second.range.1 {
         true => format!(
             " {} leads by {}, which exceeds the noise.",
             first.algorithm,
-            format_factor(best / runner_up)
+            format_factor(best_rate / runner_up_rate)
         ),
         false => " The order of the first two is not resolved.".to_owned(),
     }

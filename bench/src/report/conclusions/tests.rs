@@ -58,14 +58,17 @@ fn row(report: &Report, algorithm: &str) -> String {
 
 #[test]
 fn every_output_opens_with_the_leader_its_margin_and_the_cause() {
-    let mut paxos = run("paxos", 5_000.0);
-    (paxos.per_operation.cpu_us, paxos.per_operation.messages) = (220.0, 10.0);
-    let report = report([paxos, run("raft", 20_000.0)]);
-    let expected = "raft (20 000 operations/s, p50 5.00 ms) leads. It beats paxos (5 000 operations/s, \
+    let mut paxos_run = run("paxos", 5_000.0);
+    (
+        paxos_run.per_operation.cpu_us,
+        paxos_run.per_operation.messages,
+    ) = (220.0, 10.0);
+    let report = report([paxos_run, run("raft", 20_000.0)]);
+    let expected_conclusion = "raft (20 000 operations/s, p50 5.00 ms) leads. It beats paxos (5 000 operations/s, \
                     p50 5.00 ms) by a factor of 4.0, which exceeds the usual noise of single runs. \
                     The likely cause: paxos \
                     uses 220 µs of CPU time against 55 µs, with 10.00 messages against 4.25 per operation.";
-    assert_eq!(report.conclusions(), [expected]);
+    assert_eq!(report.conclusions(), [expected_conclusion]);
     let text = report.to_text();
     assert!(text.starts_with("- raft (20 000 operations/s"), "{text}");
     assert!(
@@ -73,9 +76,11 @@ fn every_output_opens_with_the_leader_its_margin_and_the_cause() {
         "rows are sorted"
     );
     let page = report.plain_html();
-    assert!(page.find(expected).unwrap() < page.find("<table").unwrap());
+    assert!(page.find(expected_conclusion).unwrap() < page.find("<table").unwrap());
     let json = report.to_json();
-    assert!(json.starts_with(&format!("{{\n  \"conclusions\": [\n    \"{expected}\"")));
+    assert!(json.starts_with(&format!(
+        "{{\n  \"conclusions\": [\n    \"{expected_conclusion}\""
+    )));
     assert_eq!(serde_json::from_str::<Report>(&json).unwrap(), report);
 }
 
@@ -87,26 +92,26 @@ fn a_difference_that_no_cost_explains_gets_no_cause() {
 
 #[test]
 fn a_cost_is_the_cause_only_if_it_accounts_for_the_size_of_the_gap() {
-    let check = |change: fn(&mut Run), phrase| {
+    let assert_change_concludes = |change: fn(&mut Run), phrase| {
         let runs = [
             modified_run(run("paxos", 10_000.0), change),
             run("raft", 140_000.0),
         ];
         assert_concludes(&report(runs), &[phrase]);
     };
-    check(
+    assert_change_concludes(
         |run| run.per_operation.retries = Some(0.9),
         "not identified; per operation, paxos needs 0.90 retries",
     );
-    check(
+    assert_change_concludes(
         |run| run.per_operation.retries = Some(12.0),
         "cause: paxos retries 12.00 times",
     );
-    check(|run| run.per_operation.cpu_us = 110.0, "not identified");
-    check(|run| run.per_operation.messages = 100.0, "not identified");
-    check(|run| run.stages_us.network = 80_000.0, "No measured cost");
-    check(|run| run.stages_us.sync = 900.0, "No measured cost");
-    check(
+    assert_change_concludes(|run| run.per_operation.cpu_us = 110.0, "not identified");
+    assert_change_concludes(|run| run.per_operation.messages = 100.0, "not identified");
+    assert_change_concludes(|run| run.stages_us.network = 80_000.0, "No measured cost");
+    assert_change_concludes(|run| run.stages_us.sync = 900.0, "No measured cost");
+    assert_change_concludes(
         |run| run.stages_us.sync = 80_000.0,
         "cause: paxos waits 80.00 ms for the disk",
     );
@@ -123,11 +128,14 @@ fn noise_that_hides_the_difference_is_the_conclusion() {
     let low_throughput = report([run("twophase", 3.25), run("threephase", 2.25)]);
     assert_concludes(&low_throughput, &["of 44 % is within the noise"]);
     // The medians differ by half, but the repetitions differ by more.
-    let raft = [6_000.0, 15_000.0, 16_000.0].map(|ops| run("raft", ops));
-    let multipaxos = [9_000.0, 10_000.0, 17_000.0].map(|ops| run("multipaxos", ops));
-    let noisy = report(raft.into_iter().chain(multipaxos));
-    assert_concludes(&noisy, &["is not resolved", "of 50 % is within the noise"]);
-    assert!(!noisy.conclusions().concat().contains("beats"));
+    let raft_runs = [6_000.0, 15_000.0, 16_000.0].map(|ops| run("raft", ops));
+    let multipaxos_runs = [9_000.0, 10_000.0, 17_000.0].map(|ops| run("multipaxos", ops));
+    let noisy_report = report(raft_runs.into_iter().chain(multipaxos_runs));
+    assert_concludes(
+        &noisy_report,
+        &["is not resolved", "of 50 % is within the noise"],
+    );
+    assert!(!noisy_report.conclusions().concat().contains("beats"));
 }
 
 #[test]
@@ -147,18 +155,18 @@ fn replication_and_atomic_commit_are_ranked_apart() {
 
 #[test]
 fn the_latency_of_the_few_transactions_that_committed_is_marked() {
-    let mut twophase = run("twophase", 100.0);
-    twophase.aborted = 99 * twophase.operations;
-    twophase.add_caveats(0.0);
+    let mut twophase_run = run("twophase", 100.0);
+    twophase_run.aborted = 99 * twophase_run.operations;
+    twophase_run.add_caveats(0.0);
     assert!(
-        twophase
+        twophase_run
             .verdict
             .reasons
             .iter()
             .any(|reason| reason.starts_with("aborts: "))
     );
-    assert!(twophase.preview().ends_with("(99 % aborted)"));
-    let report = report([twophase, run("paxos", 1_000.0)]);
+    assert!(twophase_run.preview().ends_with("(99 % aborted)"));
+    let report = report([twophase_run, run("paxos", 1_000.0)]);
     assert_concludes(&report, &["twophase aborted 99 % of its transactions"]);
     assert!(row(&report, "twophase").contains("5.00 ms*"));
     assert!(!row(&report, "paxos").contains('*'));
@@ -169,14 +177,14 @@ fn the_latency_of_the_few_transactions_that_committed_is_marked() {
 fn an_algorithm_that_ignored_the_read_ratio_is_not_ranked() {
     let mut run_with_warning = run("twophase", 90_000.0);
     run_with_warning.add_caveats(0.9);
-    let raft = Run {
+    let raft_run = Run {
         read_ratio: 0.9,
         ..run("raft", 20_000.0)
     };
     // The second is a report of an older release, which has no warning.
     for report in [
         report([run_with_warning]),
-        report([run("twophase", 90_000.0), raft]),
+        report([run("twophase", 90_000.0), raft_run]),
     ] {
         assert_concludes(&report, &["twophase ignored --read-ratio"]);
         let row = row(&report, "twophase");
@@ -209,32 +217,32 @@ fn reads_and_writes_have_separate_latencies() {
 
 #[test]
 fn cold_keys_of_paxos_are_estimated_from_the_workload() {
-    let paxos = |keys, read_ratio| Run {
+    let paxos_run = |keys, read_ratio| Run {
         keys,
         read_ratio,
         ..run("paxos", 1_000.0)
     };
     // The cache holds about 65,536 of the keys.
-    let cold_report = report([modified_run(paxos(150_000, 0.0), |run| {
+    let cold_report = report([modified_run(paxos_run(150_000, 0.0), |run| {
         run.preloaded = true
     })]);
     assert_concludes(
         &cold_report,
         &["extra round trip for a cold key", "estimated 56 %"],
     );
-    let preloaded_run = modified_run(paxos(10_000, 0.0), |run| run.preloaded = true);
+    let preloaded_run = modified_run(paxos_run(10_000, 0.0), |run| run.preloaded = true);
     for warm_run in [
         preloaded_run,
-        paxos(100, 0.0),
+        paxos_run(100, 0.0),
         // First writes need no read.
-        paxos(1_000_000, 0.0),
-        paxos(10_000, 0.5),
+        paxos_run(1_000_000, 0.0),
+        paxos_run(10_000, 0.5),
         run("raft", 1.0),
     ] {
         assert!(!report([warm_run]).conclusions().concat().contains("cold"));
     }
     assert!(
-        paxos(1_000_000, 0.5).cold_key_share() > 0.9,
+        paxos_run(1_000_000, 0.5).cold_key_share() > 0.9,
         "the cache is too small"
     );
 }
@@ -257,24 +265,28 @@ fn a_percentile_is_a_bound_if_it_is_a_timeout_and_absent_if_operations_are_too_f
 #[test]
 fn clusters_of_different_sizes_are_not_compared_by_their_baselines() {
     let report_with = |nodes, echo_throughput| {
-        let raft = Run {
+        let raft_run = Run {
             nodes,
             ..run("raft", 9_000.0)
         };
-        report([raft, run("echo", echo_throughput)])
+        report([raft_run, run("echo", echo_throughput)])
     };
     let comparison = Diff::between(&report_with(3, 50_000.0), &report_with(5, 90_000.0));
     assert!(comparison.is_empty());
     assert!(!comparison.render().contains("better"));
-    let same_size = Diff::between(&report_with(3, 50_000.0), &report_with(3, 90_000.0));
-    assert!(same_size.render().contains("baselines differ too"));
+    let same_size_comparison = Diff::between(&report_with(3, 50_000.0), &report_with(3, 90_000.0));
+    assert!(
+        same_size_comparison
+            .render()
+            .contains("baselines differ too")
+    );
 }
 
 /// Paxos without back-off livelocks at three proposers, and Raft is unaffected.
 fn proposer_sweep_report() -> Report {
-    let contended_run = |algorithm, proposers: u32, ops: f64, retries| {
+    let contended_run = |algorithm, proposer_count: u32, ops: f64, retries| {
         let run = Run {
-            clients: 2 * proposers,
+            clients: 2 * proposer_count,
             ..run(algorithm, ops)
         };
         modified_run(run, |run| {
@@ -285,7 +297,7 @@ fn proposer_sweep_report() -> Report {
                 name: format!("node {node}"),
                 ..Site::default()
             };
-            run.sites = (1..=proposers).map(site).collect();
+            run.sites = (1..=proposer_count).map(site).collect();
             run.swept = vec![Setting::Proposers];
             (run.per_operation.retries, run.livelocked) = (retries, ops == 0.0);
         })

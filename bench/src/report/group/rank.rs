@@ -135,7 +135,8 @@ impl RunGroup<'_> {
             return true;
         }
         // Bonferroni's correction: the confidence holds for the whole ranking.
-        let alpha = (1.0 - CONFIDENCE) / self.pairwise_tests.max(other.pairwise_tests) as f64;
+        let alpha =
+            (1.0 - CONFIDENCE) / self.pairwise_test_count.max(other.pairwise_test_count) as f64;
         let rounds = |group: &Self| -> Vec<u32> {
             let measured_runs = group.runs.iter().filter(|run| !select(run).is_nan());
             measured_runs.map(|run| run.repetition).collect()
@@ -167,8 +168,8 @@ pub(super) fn compare_scores(a: &RunGroup<'_>, b: &RunGroup<'_>) -> Ordering {
 
 /// The fraction of operations that did not complete.
 fn incomplete_fraction(run: &Run) -> f64 {
-    let incomplete = run.failed + run.aborted + run.timeouts;
-    incomplete as f64 / (run.operations + incomplete) as f64
+    let incomplete_count = run.failed + run.aborted + run.timeouts;
+    incomplete_count as f64 / (run.operations + incomplete_count) as f64
 }
 
 /// Ranks all groups. "Not resolved" is not transitive, so each rank goes to the groups that none of
@@ -182,14 +183,14 @@ pub(super) fn assign_ranks(groups: &mut [RunGroup<'_>]) {
     let mut unranked_indexes: Vec<_> = (0..groups.len())
         .filter(|index| is_rankable(&groups[*index]))
         .collect();
-    while let Some(first) = unranked_indexes.first().copied() {
-        let is_same_work = |index: &usize| groups[*index].cohort() == groups[first].cohort();
-        let (mut remaining_indexes, others): (Vec<_>, Vec<_>) =
+    while let Some(first_index) = unranked_indexes.first().copied() {
+        let is_same_work = |index: &usize| groups[*index].cohort() == groups[first_index].cohort();
+        let (mut remaining_indexes, other_indexes): (Vec<_>, Vec<_>) =
             unranked_indexes.into_iter().partition(is_same_work);
-        unranked_indexes = others;
+        unranked_indexes = other_indexes;
         let pair_count = remaining_indexes.len() * (remaining_indexes.len() - 1) / 2;
         for index in &remaining_indexes {
-            groups[*index].pairwise_tests = pair_count.max(1);
+            groups[*index].pairwise_test_count = pair_count.max(1);
         }
         let mut rank = 1;
         // This ends because no group is ahead of the one with the best median.
@@ -199,13 +200,13 @@ pub(super) fn assign_ranks(groups: &mut [RunGroup<'_>]) {
                     .iter()
                     .any(|rival| groups[*rival].is_ahead_of(&groups[*index]))
             };
-            let (beaten, unbeaten): (Vec<_>, Vec<_>) =
+            let (beaten_indexes, unbeaten_indexes): (Vec<_>, Vec<_>) =
                 remaining_indexes.iter().copied().partition(is_beaten);
-            for index in &unbeaten {
+            for index in &unbeaten_indexes {
                 groups[*index].rank = Some(rank);
             }
-            rank += unbeaten.len();
-            remaining_indexes = beaten;
+            rank += unbeaten_indexes.len();
+            remaining_indexes = beaten_indexes;
         }
     }
 }

@@ -1,6 +1,6 @@
 //! How often `compare --fail-above 5` is wrong about reports of five algorithms with seeded noise.
 
-use super::{Diff, Distribution, LogNormal, Pcg64, Report, SAMPLE};
+use super::{Diff, Distribution, LogNormal, Pcg64, Report, SAMPLE_REPORT_JSON};
 use rand::RngExt;
 
 const ALGORITHMS: [&str; 5] = ["paxos", "multipaxos", "raft", "twophase", "threephase"];
@@ -36,24 +36,24 @@ const HIGH_NOISE: Noise = Noise {
     disturbance_probability: 0.03,
 };
 
-/// A report in which the first `slowed_algorithms` algorithms have lost 10 % of their speed.
-fn random_report(noise: Noise, rounds: u32, slowed_algorithms: usize, rng: &mut Pcg64) -> Report {
+/// A report in which the first `slowed_count` algorithms have lost 10 % of their speed.
+fn random_report(noise: Noise, round_count: u32, slowed_count: usize, rng: &mut Pcg64) -> Report {
     let random_factor =
         |sigma: f64, rng: &mut Pcg64| LogNormal::new(0.0, sigma).unwrap().sample(rng);
-    let mut report: Report = serde_json::from_str(SAMPLE).unwrap();
-    let template = std::mem::take(&mut report.runs).swap_remove(0);
+    let mut report: Report = serde_json::from_str(SAMPLE_REPORT_JSON).unwrap();
+    let template_run = std::mem::take(&mut report.runs).swap_remove(0);
     let machine_speed = random_factor(noise.report, rng);
-    for repetition in 0..rounds {
+    for repetition in 0..round_count {
         let round_speed = machine_speed * random_factor(noise.round, rng);
         for (index, algorithm) in ALGORITHMS.into_iter().enumerate() {
             let mut speed = round_speed * random_factor(noise.run, rng);
-            speed *= if index < slowed_algorithms { 0.9 } else { 1.0 };
+            speed *= if index < slowed_count { 0.9 } else { 1.0 };
             speed *= if rng.random_bool(noise.disturbance_probability) {
                 0.5
             } else {
                 1.0
             };
-            let mut run = template.clone();
+            let mut run = template_run.clone();
             (run.algorithm, run.repetition) = (algorithm.into(), repetition);
             run.throughput_ops *= speed;
             run.latency_us.p50 = (1e3 / speed * random_factor(0.03, rng)) as u64;
@@ -72,16 +72,16 @@ fn random_report(noise: Noise, rounds: u32, slowed_algorithms: usize, rng: &mut 
 }
 
 /// How many of 200 comparisons fail.
-fn count_failed_comparisons(noise: Noise, rounds: u32, slowed_algorithms: usize) -> usize {
+fn count_failed_comparisons(noise: Noise, round_count: u32, slowed_count: usize) -> usize {
     let mut rng = Pcg64::new(1, 1);
     let failures = (0..200).filter(|_| {
-        let [first, second] = [0, slowed_algorithms]
-            .map(|slowed_algorithms| random_report(noise, rounds, slowed_algorithms, &mut rng));
+        let [first, second] = [0, slowed_count]
+            .map(|slowed_count| random_report(noise, round_count, slowed_count, &mut rng));
         Diff::between(&first, &second).worse_by(0.05).count() > 0
     });
     let failures = failures.count();
     println!(
-        "noise {}, {rounds} rounds, {slowed_algorithms} slowed: {failures} of 200 fail",
+        "noise {}, {round_count} rounds, {slowed_count} slowed: {failures} of 200 fail",
         noise.run
     );
     failures
@@ -97,11 +97,10 @@ fn at_most_five_percent_of_comparisons_without_a_change_fail() {
         (HIGH_NOISE, 5),
         (HIGH_NOISE, 10),
     ];
-    let failure_counts = cases.map(|(noise, rounds)| count_failed_comparisons(noise, rounds, 0));
+    let failure_counts =
+        cases.map(|(noise, round_count)| count_failed_comparisons(noise, round_count, 0));
     assert!(
-        failure_counts
-            .iter()
-            .all(|failure_counts| *failure_counts <= 10),
+        failure_counts.iter().all(|count| *count <= 10),
         "{failure_counts:?}"
     );
 }
@@ -113,13 +112,11 @@ fn steady_loss_of_ten_percent_is_found() {
         (TYPICAL_NOISE, 10, 5),
         (TYPICAL_NOISE, 25, 1),
     ];
-    let failure_counts = cases.map(|(noise, rounds, slowed_algorithms)| {
-        count_failed_comparisons(noise, rounds, slowed_algorithms)
+    let failure_counts = cases.map(|(noise, round_count, slowed_count)| {
+        count_failed_comparisons(noise, round_count, slowed_count)
     });
     assert!(
-        failure_counts
-            .iter()
-            .all(|failure_counts| *failure_counts >= 180),
+        failure_counts.iter().all(|count| *count >= 180),
         "{failure_counts:?}"
     );
     assert!(count_failed_comparisons(TYPICAL_NOISE, 5, 5) >= 140);
