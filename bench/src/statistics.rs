@@ -156,15 +156,18 @@ impl Resampler {
     }
 }
 
-fn percentile_interval(mut draw: impl FnMut() -> f64, confidence: f64) -> (f64, f64) {
+fn percentile_interval(mut draw_statistic: impl FnMut() -> f64, confidence: f64) -> (f64, f64) {
     assert!(
         confidence > 0.0 && confidence < 1.0,
         "confidence {confidence}"
     );
-    let mut resampled: Vec<f64> = (0..RESAMPLES).map(|_| draw()).collect();
-    resampled.sort_unstable_by(f64::total_cmp);
+    let mut statistics: Vec<f64> = (0..RESAMPLES).map(|_| draw_statistic()).collect();
+    statistics.sort_unstable_by(f64::total_cmp);
     let tail_count = ((1.0 - confidence) / 2.0 * RESAMPLES as f64) as usize;
-    (resampled[tail_count], resampled[RESAMPLES - 1 - tail_count])
+    (
+        statistics[tail_count],
+        statistics[RESAMPLES - 1 - tail_count],
+    )
 }
 
 #[cfg(test)]
@@ -213,8 +216,12 @@ mod tests {
     #[test]
     fn doubled_samples_differ_and_equal_samples_do_not() {
         let base = [100.0, 103.0, 98.0, 101.0, 99.0, 102.0];
-        let doubled: Vec<f64> = base.iter().map(|x| 2.0 * x).collect();
-        assert!(ratio(&doubled, &base, 0.95, 1).unwrap().is_above(1.9));
+        let doubled_samples: Vec<f64> = base.iter().map(|x| 2.0 * x).collect();
+        assert!(
+            ratio(&doubled_samples, &base, 0.95, 1)
+                .unwrap()
+                .is_above(1.9)
+        );
         let self_ratio = ratio(&base, &base, 0.95, 1).unwrap();
         assert!(
             !self_ratio.is_above(1.0) && !self_ratio.is_below(1.0),
@@ -226,10 +233,10 @@ mod tests {
     #[test]
     fn mean_reveals_a_difference_that_the_median_hides() {
         let base = [100.0; 10];
-        let mut stalled = base;
-        stalled[..4].fill(0.0);
-        assert_eq!(ratio(&stalled, &base, 0.95, 1).unwrap().value, 1.0);
-        let mean_ratio = ratio_of_means(&stalled, &base, 0.95, 1).unwrap();
+        let mut stalled_samples = base;
+        stalled_samples[..4].fill(0.0);
+        assert_eq!(ratio(&stalled_samples, &base, 0.95, 1).unwrap().value, 1.0);
+        let mean_ratio = ratio_of_means(&stalled_samples, &base, 0.95, 1).unwrap();
         assert!(
             mean_ratio.value == 0.6 && mean_ratio.is_below(0.95),
             "{mean_ratio:?}"

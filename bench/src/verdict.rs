@@ -103,6 +103,7 @@ impl Run {
 
 /// Reports a run in which no operation completed.
 #[must_use]
+#[doc(alias = "check_progress")]
 pub fn nothing_done(counts: &Counts) -> Option<String> {
     let Counts {
         done,
@@ -122,6 +123,7 @@ pub fn nothing_done(counts: &Counts) -> Option<String> {
 /// Reports an overloaded open loop without faults. Operations that time out finish at the rate at
 /// which they are issued, so the rate alone does not reveal this.
 #[must_use]
+#[doc(alias = "check_overload")]
 pub fn overloaded(counts: &Counts) -> Option<String> {
     let (abandoned, total) = (counts.failed + counts.timeouts, counts.completed());
     (abandoned as f64 > MAX_ABANDONED_SHARE * total as f64)
@@ -140,12 +142,13 @@ pub fn missed_rate(measured: &Measured, seconds: f64) -> Option<(f64, f64)> {
     // are excluded: their number keeps growing if the system cannot keep up.
     let in_flight = target_rate * measured.service.mean / 1e6;
     let noise_margin = 3.0 * (2.0 * in_flight).sqrt();
-    let is_explained = (target_rate - achieved_rate).abs() * seconds <= noise_margin;
-    (!is_explained).then_some((target_rate, achieved_rate))
+    let is_within_noise = (target_rate - achieved_rate).abs() * seconds <= noise_margin;
+    (!is_within_noise).then_some((target_rate, achieved_rate))
 }
 
 impl Verdict {
     /// Marks the run invalid, and puts this reason first.
+    #[doc(alias = "invalidate")]
     pub fn refuse(&mut self, reason: String) {
         self.valid = false;
         self.reasons.insert(0, reason);
@@ -378,11 +381,11 @@ mod tests {
             only_invalid_reason(&evidence),
             "not linearizable: a stale read"
         );
-        let mut unchecked = check(false);
-        unchecked.failure = Some(Failure::Inconclusive);
-        unchecked.detail = "unchecked: node 2 is silent".into();
+        let mut inconclusive_check = check(false);
+        inconclusive_check.failure = Some(Failure::Inconclusive);
+        inconclusive_check.detail = "unchecked: node 2 is silent".into();
         let evidence = RunEvidence {
-            check: Some(unchecked),
+            check: Some(inconclusive_check),
             ..valid_evidence()
         };
         assert_eq!(

@@ -25,6 +25,7 @@ pub struct Workload {
     pub read_ratio: f64,
     /// Bytes per value, at least 16. Every value is written only once, which makes the linearizability check
     /// exact and cheap. Default 256.
+    #[doc(alias = "payload_bytes")]
     pub payload: usize,
     /// Seed of all random choices.
     pub seed: u64,
@@ -90,6 +91,7 @@ impl Workload {
     ///
     /// # Errors
     /// As [`validate`](Self::validate).
+    #[doc(alias = "client_operations")]
     pub fn client(&self, client: u32) -> Result<Operations, WorkloadError> {
         self.validate()?;
         let mut rng = seeded_rng(self.seed, RngStream::Operations, client);
@@ -123,8 +125,8 @@ pub struct Operations {
 #[derive(Clone, Debug)]
 struct SiteKeys {
     site: u64,
-    sites: u64,
-    keys: u64,
+    site_count: u64,
+    key_count: u64,
     share: f64,
     rng: Pcg64,
 }
@@ -135,20 +137,26 @@ impl SiteKeys {
         if self.rng.random::<f64>() >= self.share {
             return key;
         }
-        match key - key % self.sites + self.site {
-            local if local < self.keys => local,
-            out_of_range => out_of_range.checked_sub(self.sites).unwrap_or(key),
+        match key - key % self.site_count + self.site {
+            local_key if local_key < self.key_count => local_key,
+            out_of_range => out_of_range.checked_sub(self.site_count).unwrap_or(key),
         }
     }
 }
 
 impl Operations {
-    /// Makes `share` of the operations use the keys of `site`, one of `sites`.
-    pub(crate) fn set_site(&mut self, workload: &Workload, site: usize, sites: usize, share: f64) {
+    /// Makes `share` of the operations use the keys of `site`, one of `site_count`.
+    pub(crate) fn set_site(
+        &mut self,
+        workload: &Workload,
+        site: usize,
+        site_count: usize,
+        share: f64,
+    ) {
         self.site = Some(SiteKeys {
             site: site as u64,
-            sites: sites as u64,
-            keys: workload.keys,
+            site_count: site_count as u64,
+            key_count: workload.keys,
             share,
             rng: seeded_rng(workload.seed, RngStream::SiteKeys, self.client),
         });
@@ -256,12 +264,12 @@ impl Iterator for Schedule {
     type Item = Duration;
 
     fn next(&mut self) -> Option<Duration> {
-        let time = self.next_start_secs;
+        let start_secs = self.next_start_secs;
         self.next_start_secs += match &self.gap {
             InterArrival::Constant(gap) => *gap,
             InterArrival::Random(gaps) => gaps.sample(&mut self.rng),
         };
-        Some(Duration::from_secs_f64(time))
+        Some(Duration::from_secs_f64(start_secs))
     }
 }
 
@@ -319,39 +327,45 @@ mod tests {
             read_ratio: 0.25,
             ..Workload::default()
         };
-        let reads = workload
+        let read_count = workload
             .client(0)
             .unwrap()
             .take(20_000)
             .filter(|(k, _)| *k == Kind::Read);
-        let reads = reads.count();
+        let read_count = read_count.count();
         // Six standard deviations of a binomial of 20,000 draws.
-        assert!((4_633..5_367).contains(&reads), "{reads}");
+        assert!((4_633..5_367).contains(&read_count), "{read_count}");
     }
 
     #[test]
     fn fields_out_of_range_are_named() {
-        let valid = Workload::default();
+        let valid_workload = Workload::default();
         for (invalid_workload, expected) in [
-            (Workload { keys: 0, ..valid }, "at least one key"),
+            (
+                Workload {
+                    keys: 0,
+                    ..valid_workload
+                },
+                "at least one key",
+            ),
             (
                 Workload {
                     zipf: -1.0,
-                    ..valid
+                    ..valid_workload
                 },
                 "zipf exponent -1",
             ),
             (
                 Workload {
                     read_ratio: 1.5,
-                    ..valid
+                    ..valid_workload
                 },
                 "read ratio 1.5",
             ),
             (
                 Workload {
                     payload: 15,
-                    ..valid
+                    ..valid_workload
                 },
                 "payload of 15 bytes",
             ),
@@ -410,9 +424,12 @@ mod tests {
         for (share, expected) in [(1.0, 2_000..2_001), (0.5, 1_200..1_400), (0.0, 500..700)] {
             let mut operations = workload.client(0).unwrap();
             operations.set_site(&workload, 2, 3, share);
-            let is_own = |(_, operation): &_| matches!(operation, Operation::Put { key, .. } if site_keys.contains(key));
-            let count = operations.take(2_000).filter(is_own).count();
-            assert!(expected.contains(&count), "{count} with {share}");
+            let uses_site_key = |(_, operation): &_| matches!(operation, Operation::Put { key, .. } if site_keys.contains(key));
+            let site_key_uses = operations.take(2_000).filter(uses_site_key).count();
+            assert!(
+                expected.contains(&site_key_uses),
+                "{site_key_uses} with {share}"
+            );
         }
     }
 }

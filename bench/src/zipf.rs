@@ -6,6 +6,7 @@ use rand_distr::{Distribution, Zipf};
 
 /// Draws keys 0 to n−1: the key of rank k, from 1, with a probability proportional to k^−θ.
 #[derive(Clone, Copy, Debug)]
+#[doc(alias = "KeyDistribution")]
 pub struct Keys {
     count: u64,
     distribution: Option<Zipf<f64>>,
@@ -48,11 +49,11 @@ mod tests {
     fn shares(theta: f64) -> Vec<f64> {
         let keys = Keys::new(10, theta).unwrap();
         let mut rng = Pcg64::new(1, 1);
-        let mut counts = vec![0.0; 10];
+        let mut key_shares = vec![0.0; 10];
         for _ in 0..100_000 {
-            counts[keys.draw(&mut rng) as usize] += 1e-5;
+            key_shares[keys.draw(&mut rng) as usize] += 1e-5;
         }
-        counts
+        key_shares
     }
 
     #[test]

@@ -32,13 +32,15 @@ const IDENTITY: Identity = Identity {
     cluster: ClusterId(1),
     node: NodeId(1),
 };
-const BATCH_RECORDS: u64 = 16;
+const RECORDS_PER_BATCH: u64 = 16;
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match &arguments[..] {
-        [directory, batches] => write(Path::new(directory), batches.parse().expect("a number")),
-        [kills] => measure(kills.parse().expect("a number")),
+        [directory, batch_count] => {
+            write_batches(Path::new(directory), batch_count.parse().expect("a number"))
+        }
+        [kill_count] => measure(kill_count.parse().expect("a number")),
         _ => {
             eprintln!("usage: unsealed KILLS");
             std::process::exit(2);
@@ -61,7 +63,7 @@ impl Completion for DurableSender {
 }
 
 /// The child process: writes the given number of batches, then idles until it is killed.
-fn write(directory: &Path, batches: u64) {
+fn write_batches(directory: &Path, batch_count: u64) {
     let (sender, durable_lsns) = channel();
     let mut log = Wal::open(
         directory,
@@ -77,15 +79,15 @@ fn write(directory: &Path, batches: u64) {
         lsn.0
     };
     let mut durable_lsn = 0;
-    for _ in 0..batches {
+    for _ in 0..batch_count {
         let mut append = Append::new(GroupId(0), Lsn(next_lsn));
-        for _ in 0..BATCH_RECORDS {
+        for _ in 0..RECORDS_PER_BATCH {
             append.push(|out| out.extend_from_slice(&[7; 64]));
         }
         append.forced = true;
         log.wal.append(append);
-        next_lsn += BATCH_RECORDS;
-        while durable_lsn + BATCH_RECORDS < next_lsn - 1 {
+        next_lsn += RECORDS_PER_BATCH;
+        while durable_lsn + RECORDS_PER_BATCH < next_lsn - 1 {
             durable_lsn = print_lsn(durable_lsns.recv().unwrap());
         }
     }
@@ -99,7 +101,7 @@ struct KillResult {
     /// Acknowledged records that are not sealed.
     unsealed_records: u64,
     /// Time since the newest record was acknowledged.
-    age: Duration,
+    acknowledgement_age: Duration,
     /// Whether opening the log fails after a byte of the newest record is flipped.
     is_flip_detected: bool,
 }
@@ -111,14 +113,14 @@ fn directory() -> PathBuf {
     program.with_file_name(format!("unsealed-log-{}", std::process::id()))
 }
 
-fn measure(kills: u32) {
+fn measure(kill_count: u32) {
     println!("the log is in {}", directory().display());
-    let mut loaded_results = Vec::new();
-    for kill_index in 0..kills {
+    let mut results_under_load = Vec::new();
+    for kill_index in 0..kill_count {
         let kill_delay = Duration::from_millis(40 + u64::from(kill_index) * 37 % 200);
-        loaded_results.push(kill_and_inspect(u64::MAX, kill_delay));
+        results_under_load.push(kill_and_inspect(u64::MAX, kill_delay));
     }
-    print_summary("under load", &mut loaded_results);
+    print_summary("under load", &mut results_under_load);
     let mut idle_results: Vec<KillResult> = (0..10)
         .map(|_| kill_and_inspect(2, Duration::from_secs(1)))
         .collect();
@@ -143,7 +145,7 @@ fn print_summary(label: &str, results: &mut [KillResult]) {
         .iter()
         .filter(|result| result.unsealed_records > 0)
         .collect();
-    let Some(max_unsealed) = unsealed_results
+    let Some(max_unsealed_records) = unsealed_results
         .iter()
         .map(|result| result.unsealed_records)
         .max()
@@ -153,35 +155,35 @@ fn print_summary(label: &str, results: &mut [KillResult]) {
     };
     let longest_age = unsealed_results
         .iter()
-        .map(|result| result.age)
+        .map(|result| result.acknowledgement_age)
         .max()
         .unwrap_or_default();
     println!(
-        "  {} left acknowledged records unsealed: at most {max_unsealed} (a batch has {BATCH_RECORDS}), \
+        "  {} left acknowledged records unsealed: at most {max_unsealed_records} (a batch has {RECORDS_PER_BATCH}), \
          acknowledged at most {:.1} ms before",
         unsealed_results.len(),
         longest_age.as_secs_f64() * 1e3
     );
 }
 
-fn kill_and_inspect(batches: u64, kill_delay: Duration) -> KillResult {
+fn kill_and_inspect(batch_count: u64, kill_delay: Duration) -> KillResult {
     let directory = directory();
     let _ = fs::remove_dir_all(&directory);
     format(&directory, IDENTITY).unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
         .arg(&directory)
-        .arg(batches.to_string())
+        .arg(batch_count.to_string())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let (sender, started_rx) = channel();
+    let (started_tx, started_rx) = channel();
     let reader = std::thread::spawn(move || {
         let mut last_acknowledgement = (0, Instant::now());
         for line in lines.map_while(Result::ok) {
             last_acknowledgement = (line.parse().unwrap(), Instant::now());
-            if last_acknowledgement.0 >= BATCH_RECORDS * batches.min(2) {
-                let _ = sender.send(());
+            if last_acknowledgement.0 >= RECORDS_PER_BATCH * batch_count.min(2) {
+                let _ = started_tx.send(());
             }
         }
         last_acknowledgement
@@ -201,7 +203,11 @@ fn kill_and_inspect(batches: u64, kill_delay: Duration) -> KillResult {
     result
 }
 
-fn inspect_log(directory: &Path, acknowledged_lsn: u64, age: Duration) -> KillResult {
+fn inspect_log(
+    directory: &Path,
+    acknowledged_lsn: u64,
+    acknowledgement_age: Duration,
+) -> KillResult {
     let records = places(directory).unwrap();
     let acknowledged_records: Vec<&RecordPlace> = records
         .iter()
@@ -211,10 +217,10 @@ fn inspect_log(directory: &Path, acknowledged_lsn: u64, age: Duration) -> KillRe
         .iter()
         .filter(|record| !record.sealed)
         .count() as u64;
-    let newest = acknowledged_records
+    let newest_record = acknowledged_records
         .last()
         .expect("something was acknowledged");
-    let is_flip_detected = detects_flipped_byte(directory, newest);
+    let is_flip_detected = detects_flipped_byte(directory, newest_record);
     if let Some(last_sealed) = acknowledged_records
         .iter()
         .rev()
@@ -228,7 +234,7 @@ fn inspect_log(directory: &Path, acknowledged_lsn: u64, age: Duration) -> KillRe
     }
     KillResult {
         unsealed_records,
-        age,
+        acknowledgement_age,
         is_flip_detected,
     }
 }

@@ -100,10 +100,10 @@ fn bars(answer: &Answer<'_>) -> Markup {
             th scope="col" { "algorithm" }
             @for column in &answer.columns { th scope="col" { (column.title) } }
         } }
-        tbody { @for (index, run) in answer.rows.iter().enumerate() { tr {
+        tbody { @for (row_index, run) in answer.rows.iter().enumerate() { tr {
             th scope="row" { (grid::breakable(&run.title())) }
             @for column in &answer.columns {
-                @let cell = &column.cells[index];
+                @let cell = &column.cells[row_index];
                 td { (cell.text) (grid::bar(run, cell.bar_length)) }
             }
         } } }
@@ -253,8 +253,8 @@ enum ChartKind {
 }
 
 fn charts(drawings: &Charts, chart_kinds: &[ChartKind]) -> Markup {
-    let section = |chart: &ChartKind| {
-        let (title, svg, entries, note) = match chart {
+    let render_chart = |kind: &ChartKind| {
+        let (title, svg, legend_entries, note) = match kind {
             ChartKind::Load => (
                 "Response time over throughput",
                 &drawings.load,
@@ -277,13 +277,13 @@ fn charts(drawings: &Charts, chart_kinds: &[ChartKind]) -> Markup {
         html! { section {
             p { b { (title) } }
             @match svg {
-                Some(svg) => { (PreEscaped(svg)) (render_legend(entries)) p.faint { (note) } }
+                Some(svg) => { (PreEscaped(svg)) (render_legend(legend_entries)) p.faint { (note) } }
                 None => p { "No operation was recorded." },
             }
         } }
     };
     html! {
-        div.charts { @for chart in chart_kinds { (section(chart)) } }
+        div.charts { @for kind in chart_kinds { (render_chart(kind)) } }
         @if drawings.omits_baselines { p.faint { "The baselines are only in the tables." } }
     }
 }

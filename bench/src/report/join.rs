@@ -68,22 +68,22 @@ impl Report {
         if is_number_taken || other.runs.iter().any(|run| run.origin.is_some()) {
             return Err(JoinError::Mixed);
         }
-        let (ours, theirs) = (settings(self), settings(&other));
+        let (our_settings, their_settings) = (settings(self), settings(&other));
         let mut environment = other.environment;
         // Oversubscription also depends on the number of nodes, so it is not compared.
         let oversubscribed = environment.oversubscribed || self.environment.oversubscribed;
         environment.oversubscribed = self.environment.oversubscribed;
         let mut differences = self.environment.differences(&environment);
-        for ((property, ours), (_, theirs)) in ours.into_iter().zip(theirs) {
+        for ((property, ours), (_, theirs)) in our_settings.into_iter().zip(their_settings) {
             if ours != theirs {
                 differences.push(format!("{property} {ours} and {theirs}"));
             }
         }
         // The other settings of the load are recorded in each run, and only separate the rows.
-        if let Some((ours, theirs)) = self.runs.first().zip(other.runs.first())
-            && ours.load.version != theirs.load.version
+        if let Some((our_run, their_run)) = self.runs.first().zip(other.runs.first())
+            && our_run.load.version != their_run.load.version
         {
-            differences.extend(ours.load.differences(&theirs.load));
+            differences.extend(our_run.load.differences(&their_run.load));
         }
         let differences = differences.join(", ");
         if !(allow_mixed || differences.is_empty()) {

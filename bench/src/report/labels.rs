@@ -21,8 +21,8 @@ pub(super) fn rank_cell(group: &RunGroup<'_>) -> String {
     };
     match (group.livelocks(), group.runs.len()) {
         (0, _) => rank,
-        (livelocks, runs) if livelocks == runs => format!("{rank}, livelock"),
-        (livelocks, runs) => format!("{rank}, livelock in {livelocks} of {runs} runs"),
+        (livelocks, run_count) if livelocks == run_count => format!("{rank}, livelock"),
+        (livelocks, run_count) => format!("{rank}, livelock in {livelocks} of {run_count} runs"),
     }
 }
 
@@ -30,18 +30,18 @@ pub(super) fn rank_cell(group: &RunGroup<'_>) -> String {
 pub(super) fn describe_setting(run: &Run) -> String {
     format!(
         "{} × {}, {}",
-        nodes(run),
+        node_count(run),
         durability_name(run),
         describe_load(run)
     )
 }
 
-/// Like `setting`, but without the load, for tables that state it once for all rows.
+/// Like `describe_setting`, but without the load, for tables that state it once for all rows.
 pub(super) fn placement_of(run: &Run) -> String {
-    format!("{} × {}", nodes(run), durability_name(run))
+    format!("{} × {}", node_count(run), durability_name(run))
 }
 
-pub(super) fn nodes(run: &Run) -> u32 {
+pub(super) fn node_count(run: &Run) -> u32 {
     if run.is_baseline() { 1 } else { run.nodes }
 }
 
@@ -57,23 +57,23 @@ pub(super) fn distinct_title(groups: &[RunGroup<'_>], run: &Run) -> String {
     let title = run.title();
     let runs = groups.iter().map(|group| group.first());
     // The shares of a searched rate are shown together.
-    let same_title = runs.filter(|other| other.title() == title && other.share == run.share);
-    let same_title: Vec<_> = same_title.collect();
-    let title = match same_title
+    let same_title_runs = runs.filter(|other| other.title() == title && other.share == run.share);
+    let same_title_runs: Vec<_> = same_title_runs.collect();
+    let title = match same_title_runs
         .iter()
         .all(|other| placement_of(other) == placement_of(run))
     {
         true => title,
         false => format!("{title}, {}", placement_of(run)),
     };
-    let other_loads: Vec<_> = same_title
+    let other_load_runs: Vec<_> = same_title_runs
         .iter()
         .filter(|other| describe_load(other) != describe_load(run))
         .collect();
-    if other_loads.is_empty() {
+    if other_load_runs.is_empty() {
         return title;
     }
-    match other_loads
+    match other_load_runs
         .iter()
         .all(|other| describe_operations(other) == describe_operations(run))
     {
@@ -92,7 +92,7 @@ pub(super) fn runs_with_reason(
     let matches = |run: &Run| run.verdict.valid == is_valid && has_reason(run, reason);
     // An invalid run shows the warning on its own line.
     let is_relevant = |run: &Run| run.verdict.valid || !is_valid;
-    let mut names = Vec::new();
+    let mut run_names = Vec::new();
     for group in groups {
         for run in group.runs.iter().filter(|run| matches(run)) {
             let title = run.title();
@@ -113,12 +113,12 @@ pub(super) fn runs_with_reason(
                         run.repetition
                     )
                 };
-            if !names.contains(&name) {
-                names.push(name);
+            if !run_names.contains(&name) {
+                run_names.push(name);
             }
         }
     }
-    names
+    run_names
 }
 
 pub(super) fn has_reason(run: &Run, reason: &str) -> bool {

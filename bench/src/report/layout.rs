@@ -10,7 +10,7 @@ const MIN_WRAP_WIDTH: usize = 24;
 /// A table whose first columns identify the row. They are aligned left, and all others right.
 pub(super) struct Layout {
     header: Vec<String>,
-    key_columns: usize,
+    key_column_count: usize,
     rows: Vec<Vec<String>>,
     /// Sets of columns that move to a second table, in this order, before any cell is wrapped.
     pub(super) secondary_columns: &'static [&'static [&'static str]],
@@ -19,12 +19,12 @@ pub(super) struct Layout {
 impl Layout {
     pub(super) const fn new(
         header: Vec<String>,
-        key_columns: usize,
+        key_column_count: usize,
         rows: Vec<Vec<String>>,
     ) -> Self {
         Self {
             header,
-            key_columns,
+            key_column_count,
             rows,
             secondary_columns: &[],
         }
@@ -32,11 +32,11 @@ impl Layout {
 
     /// The table. Columns that do not fit follow in further tables, which repeat the keys.
     pub(super) fn render(&self) -> String {
-        let mut remaining_columns: Vec<_> = (self.key_columns..self.header.len()).collect();
+        let mut remaining_columns: Vec<_> = (self.key_column_count..self.header.len()).collect();
         let mut columns = remaining_columns.clone();
-        for names in self.secondary_columns {
+        for secondary_titles in self.secondary_columns {
             if !fits(&self.table(&columns, MAX_TABLE_WIDTH)) {
-                columns.retain(|column| !names.contains(&self.header[*column].as_str()));
+                columns.retain(|column| !secondary_titles.contains(&self.header[*column].as_str()));
             }
         }
         let mut text = String::new();
@@ -62,8 +62,8 @@ impl Layout {
 
     /// The keys and these columns, with at most `max_chars` characters in a line of a cell.
     fn table(&self, columns: &[usize], max_chars: usize) -> Table {
-        let cells = |row: &Vec<String>| -> Vec<String> {
-            let visible_columns = (0..self.key_columns).chain(columns.iter().copied());
+        let wrap_cells = |row: &Vec<String>| -> Vec<String> {
+            let visible_columns = (0..self.key_column_count).chain(columns.iter().copied());
             visible_columns
                 .map(|column| wrap(&row[column], max_chars))
                 .collect()
@@ -71,9 +71,9 @@ impl Layout {
         let mut table = Table::new();
         table.load_style(presets::UTF8_BORDERS_ONLY);
         table
-            .set_header(cells(&self.header))
-            .add_rows(self.rows.iter().map(cells));
-        for column in table.column_iter_mut().skip(self.key_columns) {
+            .set_header(wrap_cells(&self.header))
+            .add_rows(self.rows.iter().map(wrap_cells));
+        for column in table.column_iter_mut().skip(self.key_column_count) {
             column.set_cell_alignment(CellAlignment::Right);
         }
         table
@@ -93,10 +93,11 @@ fn wrap(mut text: &str, max_chars: usize) -> String {
         let line = &text[..end];
         // A space after a digit separates thousands or precedes a unit.
         let mut spaces = line.rmatch_indices(' ').map(|(offset, _)| offset);
-        let space = spaces.find(|offset| !line[..*offset].ends_with(|c: char| c.is_ascii_digit()));
+        let space_offset =
+            spaces.find(|offset| !line[..*offset].ends_with(|c: char| c.is_ascii_digit()));
         let end = line
             .rfind([',', '+', ':'])
-            .or(space)
+            .or(space_offset)
             .map_or(end, |offset| offset + 1);
         lines.push(text[..end].trim_end());
         text = text[end..].trim_start();
@@ -112,8 +113,8 @@ mod tests {
 
     fn assert_fits(text: &str) {
         let borders = text.lines().filter(|line| line.starts_with('┌'));
-        let widest = borders.map(|line| line.chars().count()).max();
-        assert!(widest.unwrap() <= MAX_TABLE_WIDTH, "{text}");
+        let max_width = borders.map(|line| line.chars().count()).max();
+        assert!(max_width.unwrap() <= MAX_TABLE_WIDTH, "{text}");
     }
 
     #[test]
@@ -141,11 +142,11 @@ mod tests {
 
     #[test]
     fn reports_and_comparisons_fit() {
-        for file in [
+        for report_json in [
             include_str!("../../testdata/report.json"),
             include_str!("../../testdata/report-0.1.2.json"),
         ] {
-            let mut report: Report = serde_json::from_str(file).unwrap();
+            let mut report: Report = serde_json::from_str(report_json).unwrap();
             report.runs.extend(report.runs.clone());
             assert_fits(&report.to_text());
             assert_fits(&Diff::between(&report, &report).render());

@@ -130,8 +130,8 @@ impl Report {
         for (run_index, run) in self.runs.iter().enumerate() {
             let name = format!("{run_index:03}-{}-{}", run.algorithm, run.repetition);
             let text = serde_json::to_string_pretty(run).expect("names are strings");
-            let parts = [text, timeline_csv(run)].into_iter().zip(RUN_FILE_SUFFIXES);
-            for (text, suffix) in parts {
+            let texts_with_suffixes = [text, timeline_csv(run)].into_iter().zip(RUN_FILE_SUFFIXES);
+            for (text, suffix) in texts_with_suffixes {
                 let name = format!("{name}{suffix}");
                 write(&runs_dir.join(&name), &text)?;
                 written_files.insert(name);
@@ -183,6 +183,7 @@ impl Report {
     /// Returns the path of the HTML page for the report that [`read`](Self::read) finds at `dir`.
     /// The page is next to that file and has the same stem: `before.json` has `before.html`.
     #[must_use]
+    #[doc(alias = "page_path")]
     pub fn page(dir: &Path) -> PathBuf {
         if !is_report_file(dir) {
             return dir.join("report.html");
@@ -219,14 +220,13 @@ impl Report {
     pub fn write_drawings(&self, dir: &Path) -> Result<Vec<PathBuf>, ReportError> {
         let mut written_files = Vec::new();
         let groups = group::groups(self);
-        let sweep_svg = sweep::Sweep::of(&groups).and_then(|swept_groups| {
-            sweep::render_file(&swept_groups, &swept_groups.figures()[..2])
-        });
-        let texts = Charts::of(&groups)
+        let sweep_svg = sweep::Sweep::of(&groups)
+            .and_then(|sweep| sweep::render_file(&sweep, &sweep.figures()[..2]));
+        let svg_texts = Charts::of(&groups)
             .svg_files()
             .into_iter()
             .chain([sweep_svg]);
-        for (suffix, text) in drawing::FILE_SUFFIXES.into_iter().zip(texts) {
+        for (suffix, text) in drawing::FILE_SUFFIXES.into_iter().zip(svg_texts) {
             let path = Self::chart_path(dir, suffix);
             match text {
                 Some(text) => {
@@ -316,13 +316,13 @@ fn is_run_file_name(name: &str) -> bool {
         .iter()
         .find_map(|suffix| name.strip_suffix(suffix));
     let parts = stem.and_then(|stem| {
-        let (number, rest) = stem.split_once('-')?;
+        let (run_index, rest) = stem.split_once('-')?;
         let (algorithm, repetition) = rest.rsplit_once('-')?;
-        Some((number, algorithm, repetition))
+        Some((run_index, algorithm, repetition))
     });
-    parts.is_some_and(|(number, algorithm, repetition)| {
-        let are_numbers = is_number(number) && is_number(repetition) && !repetition.is_empty();
-        number.len() == 3 && are_numbers && !is_number(algorithm)
+    parts.is_some_and(|(run_index, algorithm, repetition)| {
+        let are_numbers = is_number(run_index) && is_number(repetition) && !repetition.is_empty();
+        run_index.len() == 3 && are_numbers && !is_number(algorithm)
     })
 }
 

@@ -4,11 +4,11 @@
 /// Placeholder for a number that was not measured.
 const UNKNOWN: &str = "–";
 
-/// Formats a number with `digits` decimal places.
-pub(super) fn decimals(number: f64, digits: usize) -> String {
+/// Formats a number with `decimal_places` decimal places.
+pub(super) fn decimals(number: f64, decimal_places: usize) -> String {
     match number.is_nan() {
         true => UNKNOWN.to_owned(),
-        false => format!("{number:.digits$}"),
+        false => format!("{number:.decimal_places$}"),
     }
 }
 
@@ -90,7 +90,9 @@ pub(super) fn count_with_noun(count: f64, noun: &str) -> String {
 /// `a`, `a and b`, `a, b and c`.
 pub(super) fn join_with_and(items: &[String]) -> String {
     match items {
-        [first @ .., last] if !first.is_empty() => format!("{} and {last}", first.join(", ")),
+        [leading_items @ .., last] if !leading_items.is_empty() => {
+            format!("{} and {last}", leading_items.join(", "))
+        }
         _ => items.concat(),
     }
 }

@@ -54,15 +54,15 @@ fn in_doubt_text(group: &RunGroup<'_>, fault_index: usize) -> Option<String> {
     fn nonempty_in_doubt(report: &FaultReport) -> Option<InDoubt> {
         report.in_doubt.filter(|in_doubt| in_doubt.transactions > 0)
     }
-    let locks = median(group, fault_index, |report| {
+    let lock_count = median(group, fault_index, |report| {
         Some(nonempty_in_doubt(report)?.locks as f64)
     })
     .round();
-    let time = median_duration_text(group, fault_index, |report| {
+    let duration_text = median_duration_text(group, fault_index, |report| {
         Some(nonempty_in_doubt(report)?.ms.unwrap_or(f64::INFINITY))
     });
-    let plural = if locks == 1.0 { "" } else { "s" };
-    (!locks.is_nan()).then(|| format!("{time} ({locks} lock{plural})"))
+    let plural = if lock_count == 1.0 { "" } else { "s" };
+    (!lock_count.is_nan()).then(|| format!("{duration_text} ({lock_count} lock{plural})"))
 }
 
 /// A sentence about the time in doubt after a fault, with a leading space; empty if there was none.
@@ -89,12 +89,12 @@ pub(super) fn rows<'a>(groups: &'a [RunGroup<'a>]) -> Vec<(&'a RunGroup<'a>, Vec
                 continue;
             }
             let at_s = fault.planned_s.unwrap_or(fault.at_s);
-            let names = [
+            let key_cells = [
                 distinct_title(groups, group.first()),
                 printable(&format!("{} {} at {at_s:.1} s", fault.kind, fault.target)),
             ];
             let mut add_row =
-                |cells: [String; 5]| rows.push((group, [&names[..], &cells[..]].concat()));
+                |cells: [String; 5]| rows.push((group, [&key_cells[..], &cells[..]].concat()));
             add_row([
                 "all".to_owned(),
                 median_duration_text(group, fault_index, |report| outage_ms(report.writes)),

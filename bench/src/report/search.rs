@@ -78,13 +78,13 @@ impl<'a> SearchResult<'a> {
 
     /// The repetition that determines the result.
     fn deciding_search(&self) -> Option<&'a Search> {
-        let find = |predicate: &dyn Fn(&Search) -> bool| {
+        let find_search = |predicate: &dyn Fn(&Search) -> bool| {
             let mut searches = self.searches.iter().copied();
             searches.find(|search| predicate(search))
         };
-        find(&|search| search.rate.is_none() && !is_limit_unknown(search))
-            .or_else(|| find(&|search| search.rate.is_none()))
-            .or_else(|| find(&is_limit_unknown))
+        find_search(&|search| search.rate.is_none() && !is_limit_unknown(search))
+            .or_else(|| find_search(&|search| search.rate.is_none()))
+            .or_else(|| find_search(&is_limit_unknown))
             .or_else(|| self.searches.first().copied())
     }
 }
@@ -121,8 +121,8 @@ fn max_possible_rate(search: &Search) -> f64 {
         return rate;
     }
     let failed_steps = search.steps.iter().filter(|step| {
-        let is_above = step.rate > rate;
-        is_above && !step.held && step.is_measured()
+        let is_above_result = step.rate > rate;
+        is_above_result && !step.held && step.is_measured()
     });
     let lowest_failed_rate = failed_steps.map(|step| step.rate).reduce(f64::min);
     // Higher than any rate, but finite, so that ratios stay defined.
@@ -152,10 +152,10 @@ pub(super) fn search_results(report: &Report) -> Vec<SearchResult<'_>> {
         let rates: Option<Vec<f64>> = result.searches.iter().map(|search| search.rate).collect();
         let rates = rates.unwrap_or_default();
         result.rate = median(&rates);
-        let bounds = rates.iter().copied();
+        let rate_values = rates.iter().copied();
         result.range = (
-            bounds.clone().reduce(f64::min).unwrap_or_default(),
-            bounds.reduce(f64::max).unwrap_or_default(),
+            rate_values.clone().reduce(f64::min).unwrap_or_default(),
+            rate_values.reduce(f64::max).unwrap_or_default(),
         );
     }
     results.sort_by(|a, b| b.rate.unwrap_or(0.0).total_cmp(&a.rate.unwrap_or(0.0)));
@@ -170,12 +170,12 @@ fn share_latencies(report: &Report, variant: &str) -> Vec<ShareLatency> {
     let mut percents: Vec<u32> = runs().filter_map(|run| run.share).collect();
     percents.sort_unstable();
     percents.dedup();
-    let share = |percent| {
+    let latency_at_share = |percent| {
         let median_of = |select: fn(&Latency) -> u64| {
             let valid_runs = runs().filter(|run| run.verdict.valid);
-            let times = valid_runs.filter(|run| run.share == Some(percent));
-            let times =
-                times.map(|run| figure_or_nan(&run.latency_us, |latency| select(latency) as f64));
+            let runs_at_share = valid_runs.filter(|run| run.share == Some(percent));
+            let times = runs_at_share
+                .map(|run| figure_or_nan(&run.latency_us, |latency| select(latency) as f64));
             let times: Vec<f64> = times.filter(|time| !time.is_nan()).collect();
             median(&times).unwrap_or(f64::NAN)
         };
@@ -185,7 +185,7 @@ fn share_latencies(report: &Report, variant: &str) -> Vec<ShareLatency> {
             p99: median_of(|latency| latency.p99),
         }
     };
-    percents.into_iter().map(share).collect()
+    percents.into_iter().map(latency_at_share).collect()
 }
 
 #[cfg(test)]
@@ -196,7 +196,7 @@ mod tests {
     const STARVED_REASON: &str = "starved: free clients";
 
     fn search(rate: Option<f64>, steps: &[(f64, &str)]) -> Search {
-        let step = |(rate, reason): &(f64, &str)| SearchStep {
+        let to_step = |(rate, reason): &(f64, &str)| SearchStep {
             rate: *rate,
             throughput_ops: *rate,
             p99_us: 900,
@@ -213,7 +213,7 @@ mod tests {
             repetition: 0,
             bound_us: 10_000,
             rate,
-            steps: steps.iter().map(step).collect(),
+            steps: steps.iter().map(to_step).collect(),
         }
     }
 

@@ -44,11 +44,11 @@ pub(super) struct SiteRow {
 impl SiteRow {
     /// In the order of the sites. Empty for a group whose figures are withheld.
     pub(super) fn of_group(group: &RunGroup<'_>) -> Vec<Self> {
-        let row = |(index, site): (usize, &Site)| {
+        let to_row = |(site_index, site): (usize, &Site)| {
             let site_latency = |select: fn(&Site) -> Option<Latency>, predicted: Option<u64>| {
                 let median = |percentile: fn(Latency) -> u64| {
                     group.optional_median(|run| {
-                        Some(percentile(select(run.sites.get(index)?)?) as f64)
+                        Some(percentile(select(run.sites.get(site_index)?)?) as f64)
                     })
                 };
                 let p50 = median(|latency| latency.p50);
@@ -66,7 +66,7 @@ impl SiteRow {
             }
         };
         let sites = group.first().sites.iter().enumerate();
-        sites.filter(|_| group.is_safe()).map(row).collect()
+        sites.filter(|_| group.is_safe()).map(to_row).collect()
     }
 
     pub(super) const fn latency_of(&self, kind: Kind) -> SiteLatency {
@@ -146,14 +146,14 @@ pub(super) fn rows<'a>(groups: &[&'a RunGroup<'a>]) -> Vec<(&'a RunGroup<'a>, Si
 /// Names the best region for the leader of the first group that has one.
 pub(super) fn best_leader_sentence(groups: &[&RunGroup<'_>]) -> Option<String> {
     let mut runs = groups.iter().map(|group| group.first());
-    let (run, best) = runs.find_map(|run| Some((run, run.best_leader.as_ref()?)))?;
-    let (title, region) = (run.title(), printable(&best.region));
-    Some(match best.write_us < best.current_write_us {
+    let (run, best_leader) = runs.find_map(|run| Some((run, run.best_leader.as_ref()?)))?;
+    let (title, region) = (run.title(), printable(&best_leader.region));
+    Some(match best_leader.write_us < best_leader.current_write_us {
         true => format!(
             "The best region for the leader of {title} is {region}: the round trips of a write would \
              average {} instead of {}. List it first in --nodes-at.",
-            micros(best.write_us as f64),
-            micros(best.current_write_us as f64),
+            micros(best_leader.write_us as f64),
+            micros(best_leader.current_write_us as f64),
         ),
         false => {
             format!("The leader of {title} is in {region}, the best region for these clients.")

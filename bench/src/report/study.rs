@@ -104,7 +104,7 @@ impl<'a> Study<'a> {
     /// The text for a terminal: all answers, then each question with its figures.
     #[must_use]
     pub fn to_text(&self) -> String {
-        let (mut answers, mut parts) = (String::new(), Vec::new());
+        let (mut answers, mut sections) = (String::new(), Vec::new());
         for experiment in self.experiments {
             let title = &experiment.title;
             let figures = match experiment.answer() {
@@ -118,12 +118,12 @@ impl<'a> Study<'a> {
                 None => experiment.report.to_text(),
             };
             let question = table::wrap_paragraph(&experiment.question, "");
-            parts.push(format!("== {title} ==\n{question}\n{figures}"));
+            sections.push(format!("== {title} ==\n{question}\n{figures}"));
         }
         if !answers.is_empty() {
-            parts.insert(0, answers + &table::wrap_paragraph(LEGEND, ""));
+            sections.insert(0, answers + &table::wrap_paragraph(LEGEND, ""));
         }
-        parts.join("\n")
+        sections.join("\n")
     }
 
     /// The study as indented JSON, with a final newline. `conclusions` has those of all sections, each
@@ -143,7 +143,7 @@ impl<'a> Study<'a> {
             command: &'a str,
             studies: Vec<WithConclusions<'a, Experiment>>,
         }
-        let mut study = Document {
+        let mut document = Document {
             conclusions: Vec::new(),
             answers: BTreeMap::new(),
             figures: BTreeMap::new(),
@@ -151,23 +151,23 @@ impl<'a> Study<'a> {
             command: self.command,
             studies: Vec::new(),
         };
-        for section in self.experiments {
-            if let Some(answer) = section.answer() {
+        for experiment in self.experiments {
+            if let Some(answer) = experiment.answer() {
                 let table = [header(&answer).collect()].into_iter().chain(rows(&answer));
-                study.figures.insert(&section.name, table.collect());
-                study.answers.insert(&section.name, answer.text);
+                document.figures.insert(&experiment.name, table.collect());
+                document.answers.insert(&experiment.name, answer.text);
             }
-            let conclusions = section.report.conclusions();
+            let conclusions = experiment.report.conclusions();
             let titled_conclusions = conclusions
                 .iter()
-                .map(|text| format!("{}: {text}", section.title));
-            study.conclusions.extend(titled_conclusions);
-            study.studies.push(WithConclusions {
+                .map(|text| format!("{}: {text}", experiment.title));
+            document.conclusions.extend(titled_conclusions);
+            document.studies.push(WithConclusions {
                 conclusions,
-                rest: section,
+                rest: experiment,
             });
         }
-        serde_json::to_string_pretty(&study).expect("all keys are strings") + "\n"
+        serde_json::to_string_pretty(&document).expect("all keys are strings") + "\n"
     }
 }
 

@@ -82,15 +82,15 @@ pub(super) fn recovery_phases(fault: &FaultReport) -> Option<[(&'static str, Opt
 
 /// The phases of a recovery as a sentence: `kill leader (node 1): detect 250 ms, elect 10 ms, …`.
 pub(super) fn recovery_sentence(fault: &FaultReport) -> Option<String> {
-    let parts = recovery_phases(fault)?.into_iter();
-    let parts: Vec<_> = parts
+    let phases = recovery_phases(fault)?.into_iter();
+    let phases: Vec<_> = phases
         .filter_map(|(name, ms)| Some(format!("{name} {:.0} ms", ms?)))
         .collect();
     let resolution_ms = fault.recovery?.resolution_ms;
     Some(format!(
         "{}: {} (known to {resolution_ms:.0} ms)",
         describe_fault(fault),
-        parts.join(", ")
+        phases.join(", ")
     ))
 }
 
@@ -110,10 +110,10 @@ pub(super) fn format_outage(run: &Run, fault: &FaultReport, ms: f64) -> String {
 pub(super) fn format_outages(group: &RunGroup<'_>) -> String {
     let run = group.first();
     let outages = run.faults.iter().zip(group.outages());
-    let text: Vec<_> = outages
+    let outage_texts: Vec<_> = outages
         .map(|(fault, ms)| format_outage(run, fault, ms))
         .collect();
-    text.join(", ")
+    outage_texts.join(", ")
 }
 
 /// Explains the marks that the percentiles of these groups have.
@@ -121,9 +121,13 @@ pub(super) fn percentile_footnotes(groups: &[RunGroup<'_>]) -> Vec<&'static str>
     let any_group =
         |predicate: fn(&RunGroup<'_>) -> bool| groups.iter().any(|g| g.is_safe() && predicate(g));
     let has_many_aborts = any_group(|group| group.has_many_aborts() && group.goodput() > 0.0);
-    let has_bound = any_group(|group| {
-        let text = |share| group.percentile(share, |run| Some(run.latency_us), |l| l.max);
-        [0.5, 0.9, 0.99, 0.999].map(text).concat().contains('≥')
+    let has_lower_bound = any_group(|group| {
+        let percentile_text =
+            |quantile| group.percentile(quantile, |run| Some(run.latency_us), |l| l.max);
+        [0.5, 0.9, 0.99, 0.999]
+            .map(percentile_text)
+            .concat()
+            .contains('≥')
     });
     let notes = [
         (
@@ -131,7 +135,7 @@ pub(super) fn percentile_footnotes(groups: &[RunGroup<'_>]) -> Vec<&'static str>
             "*: only of the transactions that committed; many were aborted",
         ),
         (
-            has_bound,
+            has_lower_bound,
             "≥: clients gave up at their timeout, so the true latency is longer",
         ),
     ];

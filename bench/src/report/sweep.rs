@@ -125,14 +125,14 @@ impl<'a> Sweep<'a> {
                 continue;
             }
             let (name, value) = (run.title(), run.setting(axis));
-            let existing = legend.iter().find(|(_, existing)| *existing == name);
-            let style = existing.map(|(style, _)| *style).unwrap_or_else(|| {
+            let legend_entry = legend.iter().find(|(_, entry_name)| *entry_name == name);
+            let style = legend_entry.map(|(style, _)| *style).unwrap_or_else(|| {
                 let style = Style::next(&run.algorithm, legend.iter().map(|(style, _)| *style));
                 legend.push((style, name.clone()));
                 style
             });
             let label = conditions::label(groups, group, Some(axis));
-            let create = || Panel {
+            let new_panel = || Panel {
                 label: label.clone(),
                 caption: match label.is_empty() {
                     true => conditions::caption(run, axis),
@@ -141,14 +141,14 @@ impl<'a> Sweep<'a> {
                 values: Vec::new(),
                 series: Vec::new(),
             };
-            let panel = find_or_push(&mut panels, |panel| panel.label == label, create);
+            let panel = find_or_push(&mut panels, |panel| panel.label == label, new_panel);
             find_or_push(&mut panel.values, |existing| *existing == value, || value);
-            let create = || Series {
+            let new_series = || Series {
                 name: name.clone(),
                 style,
                 points: Vec::new(),
             };
-            let series = find_or_push(&mut panel.series, |series| series.name == name, create);
+            let series = find_or_push(&mut panel.series, |series| series.name == name, new_series);
             find_or_push(
                 &mut series.points,
                 |point| point.0 == value,

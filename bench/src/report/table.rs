@@ -117,9 +117,9 @@ pub(super) fn wrap_paragraph(paragraph: &str, bullet: &str) -> String {
     let mut words: Vec<String> = Vec::new();
     for word in paragraph.split(' ') {
         match words.last_mut() {
-            Some(last) if last.ends_with(|c: char| c.is_ascii_digit()) => {
-                last.push(' ');
-                last.push_str(word);
+            Some(last_word) if last_word.ends_with(|c: char| c.is_ascii_digit()) => {
+                last_word.push(' ');
+                last_word.push_str(word);
             }
             _ => words.push(word.to_owned()),
         }
@@ -138,9 +138,13 @@ pub(super) fn wrap_paragraph(paragraph: &str, bullet: &str) -> String {
     format!("{bullet}{}\n", lines.join(&separator))
 }
 
-/// A table whose first `text_columns` columns are aligned left, and all others right.
-pub(super) fn table_of(header: Vec<String>, text_columns: usize, rows: Vec<Vec<String>>) -> String {
-    Layout::new(header, text_columns, rows).render()
+/// A table whose first `text_column_count` columns are aligned left, and all others right.
+pub(super) fn table_of(
+    header: Vec<String>,
+    text_column_count: usize,
+    rows: Vec<Vec<String>>,
+) -> String {
+    Layout::new(header, text_column_count, rows).render()
 }
 
 /// Retries, stalls and fairness, if operations conflicted.
@@ -148,7 +152,7 @@ fn contention_table(groups: &[RunGroup<'_>]) -> String {
     if !groups.iter().any(RunGroup::is_contended) {
         return String::new();
     }
-    let row = |group: &RunGroup<'_>| {
+    let to_row = |group: &RunGroup<'_>| {
         vec![
             distinct_title(groups, group.first()),
             format_rate(group.goodput()),
@@ -170,7 +174,7 @@ fn contention_table(groups: &[RunGroup<'_>]) -> String {
     table_of(
         header.map(String::from).into(),
         1,
-        visible_groups.map(row).collect(),
+        visible_groups.map(to_row).collect(),
     )
 }
 
@@ -200,13 +204,13 @@ fn idle_cpu_line(groups: &[RunGroup<'_>]) -> String {
     let measured_groups = groups
         .iter()
         .filter(|group| group.idle_cpu_text().is_some());
-    let sizes: SortedSet<_> = measured_groups
+    let placements: SortedSet<_> = measured_groups
         .map(|group| placement_of(group.first()))
         .collect();
-    let has_one_size = sizes.len() == 1;
+    let has_one_placement = placements.len() == 1;
     for group in groups {
         let run = group.first();
-        let name = match has_one_size {
+        let name = match has_one_placement {
             true => run.title(),
             false => format!("{} ({})", run.title(), placement_of(run)),
         };
@@ -228,7 +232,7 @@ fn idle_cpu_line(groups: &[RunGroup<'_>]) -> String {
 /// Results of the searches, if there are any.
 fn search_table(report: &Report) -> String {
     let results = search_results(report);
-    let Some(first) = results.first() else {
+    let Some(first_result) = results.first() else {
         return String::new();
     };
     let mut rows = Vec::new();
@@ -239,7 +243,10 @@ fn search_table(report: &Report) -> String {
     let share_headers = percents
         .iter()
         .map(|percent| format!("p50, p99 at {percent} %"));
-    let rate_header = format!("ops/s with p99 within {}", micros(first.bound_us as f64));
+    let rate_header = format!(
+        "ops/s with p99 within {}",
+        micros(first_result.bound_us as f64)
+    );
     let header = ["algorithm".to_owned(), rate_header]
         .into_iter()
         .chain(share_headers)
@@ -253,8 +260,8 @@ fn search_table(report: &Report) -> String {
                 |share| format!("{}, {}", micros(share.p50), micros(share.p99)),
             )
         });
-        let head = [result.algorithm.to_owned(), result.rate_text()];
-        rows.push(head.into_iter().chain(cells).collect());
+        let leading_cells = [result.algorithm.to_owned(), result.rate_text()];
+        rows.push(leading_cells.into_iter().chain(cells).collect());
     }
     let mut text = table_of(header, 1, rows);
     for result in &results {
@@ -283,9 +290,9 @@ fn verdict_notes(groups: &[RunGroup<'_>]) -> String {
     for warning in warnings {
         let mut runs = groups.iter().flat_map(|group| &group.runs);
         // Baselines are measured differently.
-        let is_for_all =
+        let applies_to_all_runs =
             runs.all(|run| !run.verdict.valid || run.is_baseline() || has_reason(run, warning));
-        let prefix = match is_for_all {
+        let prefix = match applies_to_all_runs {
             true => String::new(),
             false => format!("{}: ", runs_with_reason(groups, true, warning).join(", ")),
         };

@@ -117,8 +117,8 @@ fn idle_cpu_time_has_a_json_field_and_a_table_column() {
     );
     assert!(!old_report.to_text().contains("when idle"));
     // Idle CPU usage is compared only if both reports include it.
-    let idle_change = |old_report: &Report, new: &Report| {
-        let comparison = compare::Diff::between(old_report, new);
+    let idle_change = |old_report: &Report, new_report: &Report| {
+        let comparison = compare::Diff::between(old_report, new_report);
         let mut differences = comparison.differences.into_iter();
         differences.find(|difference| difference.metric == "idle CPU")
     };
@@ -150,10 +150,10 @@ fn page_loads_no_external_resources() {
 fn invalid_load_is_named_among_several() {
     let mut report = report();
     report.runs.truncate(1);
-    let mut other = report.runs[0].clone();
-    (other.clients, other.verdict.valid) = (8, false);
-    other.verdict.reasons = vec!["starved: free clients".into()];
-    report.runs.push(other);
+    let mut invalid_run = report.runs[0].clone();
+    (invalid_run.clients, invalid_run.verdict.valid) = (8, false);
+    invalid_run.verdict.reasons = vec!["starved: free clients".into()];
+    report.runs.push(invalid_run);
     let mentions = |report: &Report, name: &str| {
         let line = format!("invalid: {name}, repetition 0: starved");
         report.to_text().contains(&line) && report.plain_html().contains(name)

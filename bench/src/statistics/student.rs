@@ -87,11 +87,11 @@ impl LogMean {
 pub(crate) fn critical_value(degrees_of_freedom: u32, alpha: f64) -> f64 {
     // With t = √degrees · tan(angle), the density of the angle is proportional to cos^(degrees − 1).
     let area = |angle| cosine_integral(degrees_of_freedom - 1, angle);
-    let target = (1.0 - alpha) * area(FRAC_PI_2);
+    let target_area = (1.0 - alpha) * area(FRAC_PI_2);
     let (mut low, mut high) = (0.0, FRAC_PI_2);
     for _ in 0..40 {
         let middle = f64::midpoint(low, high);
-        if area(middle) < target {
+        if area(middle) < target_area {
             low = middle;
         } else {
             high = middle;
@@ -137,17 +137,20 @@ mod tests {
     fn intervals_have_their_nominal_coverage_with_unequal_variances() {
         let mut rng = Pcg64::new(1, 1);
         for estimate_ratio in [ratio, paired_ratio] {
-            for runs in [5, 10] {
+            for run_count in [5, 10] {
                 let misses = (0..2_000).filter(|_| {
-                    let [a, b] = [0.05, 0.15].map(|sigma| {
+                    let [steady_samples, noisy_samples] = [0.05, 0.15].map(|sigma| {
                         let noise = LogNormal::new(0.0, sigma).unwrap();
-                        noise.sample_iter(&mut rng).take(runs).collect::<Vec<f64>>()
+                        noise
+                            .sample_iter(&mut rng)
+                            .take(run_count)
+                            .collect::<Vec<f64>>()
                     });
-                    let estimate = estimate_ratio(&a, &b, 0.05).unwrap();
+                    let estimate = estimate_ratio(&steady_samples, &noisy_samples, 0.05).unwrap();
                     estimate.is_above(1.0) || estimate.is_below(1.0)
                 });
                 let misses = misses.count();
-                assert!((70..=140).contains(&misses), "{runs} runs: {misses}");
+                assert!((70..=140).contains(&misses), "{run_count} runs: {misses}");
             }
         }
     }

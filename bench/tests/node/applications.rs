@@ -57,11 +57,11 @@ pub(crate) struct CommandList {
 #[derive(Default)]
 pub(crate) struct ListHistory {
     commands: Vec<u64>,
-    rejected: BTreeSet<u64>,
+    rejected_commands: BTreeSet<u64>,
     acknowledged_count: usize,
-    pub(crate) unknown_outcomes: usize,
-    pub(crate) reads: usize,
-    pub(crate) restores: usize,
+    pub(crate) unknown_outcome_count: usize,
+    pub(crate) read_count: usize,
+    pub(crate) restore_count: usize,
 }
 
 impl CommandList {
@@ -79,14 +79,15 @@ impl<P: Log> Application<P> for CommandList {
         submission_id: u64,
         history: &mut ListHistory,
     ) {
-        let [first, untracked, last, read] = [0, 1, 2, 3].map(|offset| 4 * submission_id + offset);
-        node.propose(Token(first), &encode(&first));
-        node.propose_batch(Commands::one(&encode(&untracked)));
-        node.propose(Token(last), &encode(&last));
-        self.proposals.extend([first, last]);
-        node.read(Token(read));
+        let [first_command, untracked_command, last_command, read_id] =
+            [0, 1, 2, 3].map(|offset| 4 * submission_id + offset);
+        node.propose(Token(first_command), &encode(&first_command));
+        node.propose_batch(Commands::one(&encode(&untracked_command)));
+        node.propose(Token(last_command), &encode(&last_command));
+        self.proposals.extend([first_command, last_command]);
+        node.read(Token(read_id));
         self.committed_at_read_start
-            .insert(Token(read), history.commands.len());
+            .insert(Token(read_id), history.commands.len());
     }
 
     fn handle(
@@ -99,7 +100,7 @@ impl<P: Log> Application<P> for CommandList {
             LogEvent::Committed { commands, token } => {
                 for command in commands.iter().map(decode::<u64>) {
                     assert_eq!(token, self.proposals.take(&command).map(Token));
-                    assert!(!history.rejected.contains(&command));
+                    assert!(!history.rejected_commands.contains(&command));
                     if history.commands.len() == self.commands.len() {
                         assert!(!history.commands.contains(&command));
                         history.commands.push(command);
@@ -117,29 +118,31 @@ impl<P: Log> Application<P> for CommandList {
             LogEvent::Restore { state, .. } => {
                 self.commands = decode(&state);
                 assert!(history.commands.starts_with(&self.commands));
-                history.restores += 1;
+                history.restore_count += 1;
             }
             LogEvent::ReadReady { token } => {
                 assert!(
                     self.commands.len() >= self.committed_at_read_start.remove(&token).unwrap()
                 );
-                history.reads += 1;
+                history.read_count += 1;
             }
             LogEvent::Rejected {
                 token: Some(token), ..
             } => {
                 assert!(!history.commands.contains(&token.0));
-                history.rejected.extend(self.proposals.take(&token.0));
+                history
+                    .rejected_commands
+                    .extend(self.proposals.take(&token.0));
             }
             LogEvent::OutcomeUnknown { token } => {
                 assert!(self.proposals.remove(&token.0));
-                history.unknown_outcomes += 1;
+                history.unknown_outcome_count += 1;
             }
             _ => {}
         }
     }
 
-    fn successes(history: &ListHistory) -> usize {
+    fn success_count(history: &ListHistory) -> usize {
         history.acknowledged_count / 2
     }
 
@@ -202,7 +205,7 @@ impl Application<paxos::Paxos> for Register {
         }
     }
 
-    fn successes(history: &Self::History) -> usize {
+    fn success_count(history: &Self::History) -> usize {
         history.len()
     }
 
@@ -214,15 +217,15 @@ impl Application<paxos::Paxos> for Register {
 /// The work of all committed transactions, in each of which every node takes part.
 #[derive(Default)]
 pub(crate) struct Ledger {
-    committed: BTreeSet<u64>,
-    prepared: BTreeSet<Transaction>,
+    committed_work: BTreeSet<u64>,
+    prepared_transactions: BTreeSet<Transaction>,
 }
 
 #[derive(Default)]
 pub(crate) struct LedgerHistory {
     work: BTreeMap<Transaction, u64>,
     outcomes: BTreeMap<Transaction, Outcome>,
-    committed: BTreeSet<u64>,
+    committed_work: BTreeSet<u64>,
 }
 
 impl LedgerHistory {
@@ -232,7 +235,7 @@ impl LedgerHistory {
             outcome
         );
         if outcome == Outcome::Commit {
-            self.committed.insert(self.work[&transaction]);
+            self.committed_work.insert(self.work[&transaction]);
         }
     }
 
@@ -268,26 +271,28 @@ impl<P: Algorithm<Request = atomic_commit::Request, Event = atomic_commit::Event
             Event::Started { token, transaction } => history.assert_unique_id(transaction, token.0),
             Event::Prepare { transaction, work } => {
                 history.assert_unique_id(transaction, decode(&work));
-                self.prepared.insert(transaction);
+                self.prepared_transactions.insert(transaction);
                 let vote = Vote::Yes { redo: work };
                 node.request(Request::Vote { transaction, vote });
             }
-            Event::Recovered { transaction, .. } => self.prepared.extend([transaction]),
+            Event::Recovered { transaction, .. } => {
+                self.prepared_transactions.extend([transaction])
+            }
             Event::Restore { state } => {
-                self.committed = BTreeSet::from_iter(decode::<Vec<u64>>(&state))
+                self.committed_work = BTreeSet::from_iter(decode::<Vec<u64>>(&state))
             }
             Event::Commit { transaction, redo } => {
                 history.decide(transaction, Outcome::Commit);
-                self.prepared.remove(&transaction);
-                self.committed.insert(decode(&redo));
+                self.prepared_transactions.remove(&transaction);
+                self.committed_work.insert(decode(&redo));
                 node.request(Request::Done { transaction, kept });
-                if self.committed.len().is_multiple_of(4) {
-                    let state = encode(&Vec::from_iter(self.committed.iter().copied()));
+                if self.committed_work.len().is_multiple_of(4) {
+                    let state = encode(&Vec::from_iter(self.committed_work.iter().copied()));
                     node.request(Request::Checkpoint { state });
                 }
             }
             Event::Abort { transaction } => {
-                if self.prepared.remove(&transaction) {
+                if self.prepared_transactions.remove(&transaction) {
                     history.decide(transaction, Outcome::Abort);
                 }
                 node.request(Request::Done { transaction, kept });
@@ -301,11 +306,11 @@ impl<P: Algorithm<Request = atomic_commit::Request, Event = atomic_commit::Event
         }
     }
 
-    fn successes(history: &LedgerHistory) -> usize {
-        history.committed.len()
+    fn success_count(history: &LedgerHistory) -> usize {
+        history.committed_work.len()
     }
 
     fn has_caught_up(&self, history: &LedgerHistory) -> bool {
-        self.prepared.is_empty() && self.committed == history.committed
+        self.prepared_transactions.is_empty() && self.committed_work == history.committed_work
     }
 }

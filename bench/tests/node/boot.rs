@@ -24,8 +24,14 @@ fn assert_used_boot_is_rejected<P: Algorithm>(options: &P::Options, requests: &[
         .into_iter()
         .chain(requests.iter().cloned().map(Input::Request))
     {
-        let write = |lsn, record| records.push((lsn, record));
-        stepper.settle(&mut protocol, Time::ZERO, [input], &mut NullOutlet, write);
+        let write_record = |lsn, record| records.push((lsn, record));
+        stepper.settle(
+            &mut protocol,
+            Time::ZERO,
+            [input],
+            &mut NullOutlet,
+            write_record,
+        );
     }
     let recovers = |boot| P::recover(config.clone(), Boot(boot), records.clone()).is_ok();
     // A host restarts a replicated log without a new boot number.

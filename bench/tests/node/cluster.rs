@@ -36,7 +36,7 @@ impl TestStore {
         &self,
         call: impl FnOnce(&mut MemoryStore) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        let crash_point = || {
+        let pass_crash_point = || {
             let point = self
                 .crash_points
                 .passed_count
@@ -47,9 +47,9 @@ impl TestStore {
                 Ok(())
             }
         };
-        crash_point()?;
+        pass_crash_point()?;
         let result = call(&mut self.blocks.borrow_mut());
-        crash_point()?;
+        pass_crash_point()?;
         result
     }
 
@@ -91,7 +91,7 @@ pub(crate) trait Application<P: NodeProtocol>: Default {
         history: &mut Self::History,
     );
     /// The number of operations that have succeeded.
-    fn successes(history: &Self::History) -> usize;
+    fn success_count(history: &Self::History) -> usize;
     /// Whether the state has every result, and nothing unfinished.
     fn has_caught_up(&self, history: &Self::History) -> bool;
 }
@@ -105,7 +105,7 @@ pub(crate) struct Cluster<P: NodeProtocol, A: Application<P>> {
     /// Whether messages are lost, repeated and delayed.
     pub(crate) is_lossy: bool,
     pub(crate) isolated_node: Option<NodeId>,
-    network: Vec<(NodeId, NodeId, Bytes)>,
+    in_flight_messages: Vec<(NodeId, NodeId, Bytes)>,
     now: Duration,
     submitted_count: u64,
     rng: Pcg64,
@@ -123,7 +123,7 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
             crash_points: Rc::default(),
             is_lossy: false,
             isolated_node: None,
-            network: Vec::new(),
+            in_flight_messages: Vec::new(),
             now: Duration::ZERO,
             submitted_count: 0,
             rng: Pcg64::seed_from_u64(seed),
@@ -178,10 +178,10 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
     }
 
     fn deliver(&mut self) {
-        for (from, to, bytes) in std::mem::take(&mut self.network) {
+        for (from, to, bytes) in std::mem::take(&mut self.in_flight_messages) {
             let mut draw_fault = || self.is_lossy && self.rng.random_ratio(1, 16);
             if draw_fault() {
-                self.network.push((from, to, bytes.clone()));
+                self.in_flight_messages.push((from, to, bytes.clone()));
             }
             let is_lost = draw_fault() || [Some(from), Some(to)].contains(&self.isolated_node);
             if !is_lost && let Some((node, _)) = self.running_nodes.get_mut(&to) {
@@ -196,8 +196,10 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
             if node.deadline().is_none_or(|deadline| deadline > self.now) {
                 continue;
             }
-            let send =
-                |to, bytes: &[u8]| self.network.push((*id, to, Bytes::copy_from_slice(bytes)));
+            let send = |to, bytes: &[u8]| {
+                self.in_flight_messages
+                    .push((*id, to, Bytes::copy_from_slice(bytes)))
+            };
             match node.step(self.now, send) {
                 Err(NodeError::Store(_)) => crashed_nodes.push(*id),
                 result => result.unwrap(),
@@ -227,10 +229,10 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
     /// Submits operations until `count` more have succeeded.
     #[track_caller]
     pub(crate) fn complete_operations(&mut self, count: usize) {
-        let target = A::successes(&self.history) + count;
+        let target_successes = A::success_count(&self.history) + count;
         self.run_until("progress", |cluster| {
             cluster.submit();
-            A::successes(&cluster.history) >= target
+            A::success_count(&cluster.history) >= target_successes
         });
     }
 

@@ -49,8 +49,8 @@ fn check_crashes_and_compaction<P: NodeProtocol, A: Application<P>>(options: P::
             "nothing was released"
         );
         for point in 0..baseline.crash_points.passed_count.get() {
-            let run = || run_scenario::<P, A>(options.clone(), seed, Some(point));
-            let Ok(cluster) = catch_unwind(AssertUnwindSafe(run)) else {
+            let run_with_crash = || run_scenario::<P, A>(options.clone(), seed, Some(point));
+            let Ok(cluster) = catch_unwind(AssertUnwindSafe(run_with_crash)) else {
                 panic!("seed {seed}, crash point {point}");
             };
             assert!(cluster.crash_points.passed_count.get() > point);

@@ -46,11 +46,11 @@ fn has_dropped<P: Log>(cluster: &Cluster<P, CommandList>, reason: &DropReason) -
         .running_nodes
         .values()
         .flat_map(|(node, _)| node.dropped());
-    drops.any(|(_, _, other)| other == reason)
+    drops.any(|(_, _, drop_reason)| drop_reason == reason)
 }
 
 /// Returns the number of crash points.
-fn replace_store<P: Log>(options: P::Options, crash_after: Option<u64>) -> u64 {
+fn replace_store<P: Log>(options: P::Options, crash_point_offset: Option<u64>) -> u64 {
     let (mut cluster, leader, replaced_node) = start_cluster::<P>(options, 0);
     let store = cluster.replace_store(replaced_node);
     let node = Node::<P, _>::join(replaced_node, &MEMBERS, store, cluster.options.clone()).unwrap();
@@ -66,7 +66,7 @@ fn replace_store<P: Log>(options: P::Options, crash_after: Option<u64>) -> u64 {
     cluster
         .crash_points
         .fail_at
-        .set(crash_after.map(|points| first_crash_point + points));
+        .set(crash_point_offset.map(|offset| first_crash_point + offset));
     change_membership(
         &mut cluster,
         MemberChange::Remove(replaced_node),
@@ -114,7 +114,7 @@ fn a_wiped_node_completes_no_quorum<P: Log>() {
 
 fn a_deposed_leader_resolves_its_proposals<P: Log>() {
     // With the small limit, the others compact the entries that replace the proposals.
-    for (compact_bytes, expected_unknown) in [(u64::MAX, 0), (200, 2)] {
+    for (compact_bytes, expected_unknown_outcomes) in [(u64::MAX, 0), (200, 2)] {
         let (mut cluster, ..) = start_cluster::<P>(P::Options::default(), 2);
         cluster.options.compact_bytes = compact_bytes;
         MEMBERS.into_iter().for_each(|id| cluster.restart(id));
@@ -129,8 +129,11 @@ fn a_deposed_leader_resolves_its_proposals<P: Log>() {
         cluster.isolated_node = None;
         cluster.converge();
         assert!(cluster.running_nodes[&leader].1.proposals.is_empty());
-        assert_eq!(cluster.history.unknown_outcomes, expected_unknown);
-        assert!(cluster.history.reads > 0);
+        assert_eq!(
+            cluster.history.unknown_outcome_count,
+            expected_unknown_outcomes
+        );
+        assert!(cluster.history.read_count > 0);
     }
 }
 
@@ -153,10 +156,10 @@ fn a_snapshot_carries_only_the_committed_membership<P: Log>() {
     cluster.isolated_node = None;
     cluster.restart(lagging_node);
     cluster.run_ticks(1);
-    let restores_before = cluster.history.restores;
+    let restores_before = cluster.history.restore_count;
     for _ in 0..1_000 {
         cluster.run_ticks(1);
-        if cluster.history.restores > restores_before {
+        if cluster.history.restore_count > restores_before {
             return assert_eq!(
                 cluster
                     .node(lagging_node)

@@ -10,7 +10,7 @@ fn create_node(id: u16, options: Options) -> Node<TestStore> {
     Node::create(NodeId(id), &MEMBERS, TestStore::default(), options).unwrap()
 }
 
-fn other_quorums() -> Options {
+fn options_with_other_quorums() -> Options {
     Options {
         phase1: Some(3),
         phase2: Some(1),
@@ -29,10 +29,16 @@ fn prepare_message(node: &mut Node<TestStore>) -> Vec<u8> {
         instance,
         value: "value".into(),
     });
-    let mut sent = Vec::new();
-    node.step(Duration::ZERO, |to, bytes| sent.push((to, bytes.to_vec())))
-        .unwrap();
-    sent.into_iter().find(|(to, _)| *to == NodeId(2)).unwrap().1
+    let mut sent_messages = Vec::new();
+    node.step(Duration::ZERO, |to, bytes| {
+        sent_messages.push((to, bytes.to_vec()))
+    })
+    .unwrap();
+    sent_messages
+        .into_iter()
+        .find(|(to, _)| *to == NodeId(2))
+        .unwrap()
+        .1
 }
 
 fn step_expecting_no_messages(node: &mut Node<TestStore>) -> Result<(), NodeError> {
@@ -58,7 +64,7 @@ fn a_store_opens_only_for_its_own_node_and_settings() {
     ));
     let recreate_result = Node::create(NodeId(1), &MEMBERS, store.clone(), Options::default());
     assert!(matches!(recreate_result, Err(NodeError::UsedStore)));
-    let reopen_result = Node::open(NodeId(1), store.clone(), other_quorums());
+    let reopen_result = Node::open(NodeId(1), store.clone(), options_with_other_quorums());
     assert!(matches!(
         reopen_result,
         Err(NodeError::SettingChanged { .. })
@@ -70,13 +76,13 @@ fn a_store_opens_only_for_its_own_node_and_settings() {
 fn invalid_members_leave_the_store_blank() {
     for members in [[2, 3], [1, 1], [0, 1]] {
         let store = TestStore::default();
-        let node = Node::create(
+        let create_result = Node::create(
             NodeId(1),
             &members.map(NodeId),
             store.clone(),
             Options::default(),
         );
-        assert!(matches!(node, Err(NodeError::Config(_))));
+        assert!(matches!(create_result, Err(NodeError::Config(_))));
         assert!(store.contents().is_empty());
     }
 }
@@ -149,7 +155,7 @@ fn bad_messages_are_counted_and_dropped() {
         Options::default(),
     );
     for (mut node, setting) in [
-        (create_node(1, other_quorums()), "phase1"),
+        (create_node(1, options_with_other_quorums()), "phase1"),
         (two_member_node.unwrap(), "members"),
     ] {
         assert_eq!(

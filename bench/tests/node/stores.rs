@@ -103,9 +103,9 @@ fn broken_stores_do_not_conform() {
     assert!(matches!(check(Bug::ShortColumn), Err(Altered(_))));
     assert!(matches!(check(Bug::InclusiveRelease), Err(Lost(1))));
     assert!(matches!(check(Bug::NoRelease), Err(NeverShrinks)));
-    let lose_unsynced = |mut store: MemoryStore| store.release(u64::MAX).map(|()| store);
+    let reopen_losing_blocks = |mut store: MemoryStore| store.release(u64::MAX).map(|()| store);
     assert!(matches!(
-        check_store(|| Ok(MemoryStore::new()), lose_unsynced),
+        check_store(|| Ok(MemoryStore::new()), reopen_losing_blocks),
         Err(Lost(1))
     ));
 }

@@ -67,11 +67,11 @@ impl Disk for PausedDisk {
 /// Opens one session after another, each in a batch of its own.
 async fn open_sessions<A: Runnable>(
     node: &Running<A>,
-    clients: &[u128],
+    client_ids: &[u128],
     body_bytes: usize,
 ) -> Vec<Reply> {
     let mut replies = Vec::new();
-    for client in clients {
+    for client in client_ids {
         let body = Bytes::from(vec![0; body_bytes]);
         replies.push(node.handle().call(ClientId(*client), Sequence(0), body));
         settle().await;

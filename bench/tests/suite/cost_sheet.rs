@@ -15,13 +15,13 @@ const END_MARKER: &str = "<!-- end of the cost sheet -->\n";
 fn readme_cost_sheet_matches_the_simulator() {
     let readme_path = concat!(env!("CARGO_MANIFEST_DIR"), "/../README.md");
     let text = fs::read_to_string(readme_path).unwrap();
-    let (before, rest) = text.split_once(BEGIN_MARKER).expect("it has its place");
-    let (published_sheet, after) = rest.split_once(END_MARKER).expect("its place has an end");
+    let (text_before, rest) = text.split_once(BEGIN_MARKER).expect("it has its place");
+    let (published_sheet, text_after) = rest.split_once(END_MARKER).expect("its place has an end");
     let sheet = bench::cost::markdown::<Shipped>().unwrap();
     if env::var_os("UPDATE_EXPECT").is_some() {
         fs::write(
             readme_path,
-            format!("{before}{BEGIN_MARKER}\n{sheet}\n{END_MARKER}{after}"),
+            format!("{text_before}{BEGIN_MARKER}\n{sheet}\n{END_MARKER}{text_after}"),
         )
         .unwrap();
     } else {
@@ -59,8 +59,8 @@ fn shards_cost_more_than_plain_two_phase_commit_and_block_for_an_election_only()
     assert_eq!(costs.collect::<Vec<_>>(), expected);
     let max_election_timeout = *raft::Options::default().election_timeout.end();
     for row in &rows[..4] {
-        let is_short = matches!(row.outage, Some(Outage::Ends { median, .. }) if median < max_election_timeout);
-        assert!(is_short, "{row:?}");
+        let is_outage_short = matches!(row.outage, Some(Outage::Ends { median, .. }) if median < max_election_timeout);
+        assert!(is_outage_short, "{row:?}");
     }
     assert_eq!(rows[4].outage, Some(Outage::Lasts { in_doubt: 1 }));
 }

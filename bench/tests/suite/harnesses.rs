@@ -13,11 +13,12 @@ use consensus_core::{Contract, runtime::Runnable};
 /// In the steady state no command waits for a timer, so the in-memory harness measures only CPU work.
 #[test]
 fn in_memory_every_node_decides_without_a_timer() {
-    struct CheckEach;
-    impl Visitor for CheckEach {
+    struct AlgorithmChecker;
+    impl Visitor for AlgorithmChecker {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
-            for nodes in [1, 3, 5, 7] {
-                let mut cluster = InMemory::<A, L>::new(nodes, &A::Options::default()).unwrap();
+            for node_count in [1, 3, 5, 7] {
+                let mut cluster =
+                    InMemory::<A, L>::new(node_count, &A::Options::default()).unwrap();
                 let timers_before = cluster.timers_fired();
                 for window in [1, 16, 256, 4096, 1] {
                     for _ in 0..10 {
@@ -27,68 +28,70 @@ fn in_memory_every_node_decides_without_a_timer() {
                 assert_eq!(
                     cluster.timers_fired(),
                     timers_before,
-                    "{} with {nodes} nodes",
+                    "{} with {node_count} nodes",
                     A::NAME
                 );
             }
         }
     }
-    algorithms::each(&mut CheckEach);
+    algorithms::each(&mut AlgorithmChecker);
 }
 
 #[test]
 fn in_process_every_client_gets_a_response() {
-    struct CheckEach;
-    impl Visitor for CheckEach {
+    struct AlgorithmChecker;
+    impl Visitor for AlgorithmChecker {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
-            for clients in [1, 64] {
-                let mut cluster = InProcess::<A>::new(3, clients, &A::Options::default()).unwrap();
+            for client_count in [1, 64] {
+                let mut cluster =
+                    InProcess::<A>::new(3, client_count, &A::Options::default()).unwrap();
                 cluster.run(5);
                 cluster.run(5);
             }
         }
     }
-    algorithms::each(&mut CheckEach);
+    algorithms::each(&mut AlgorithmChecker);
 }
 
 #[test]
 fn on_real_endpoints_and_disks_a_client_gets_a_response() {
-    struct CheckEach;
-    impl Visitor for CheckEach {
+    struct AlgorithmChecker;
+    impl Visitor for AlgorithmChecker {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
-            let parent = std::path::Path::new(env!("CARGO_TARGET_TMPDIR"));
-            let mut cluster = Quic::<A>::new(parent).unwrap();
+            let parent_dir = std::path::Path::new(env!("CARGO_TARGET_TMPDIR"));
+            let mut cluster = Quic::<A>::new(parent_dir).unwrap();
             assert!(cluster.run(5) > std::time::Duration::ZERO);
         }
     }
-    algorithms::each(&mut CheckEach);
+    algorithms::each(&mut AlgorithmChecker);
 }
 
 /// The delays of the literature: two round trips for a single decree, one under a leader; one phase of votes
 /// in two-phase commit, and pre-commits in addition in three-phase commit.
 #[test]
 fn in_virtual_time_a_commit_takes_the_delays_of_its_paper() {
-    struct CheckEach;
-    impl Visitor for CheckEach {
+    struct AlgorithmChecker;
+    impl Visitor for AlgorithmChecker {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
-            let delays = match A::CONTRACT {
+            let expected_delays = match A::CONTRACT {
                 Contract::Register => 4,
                 Contract::AtomicCommit if A::NAME == "threephase" => 4,
                 Contract::ReplicatedLog | Contract::AtomicCommit => 2,
             };
-            for nodes in [3, 5, 7] {
-                let mut cluster = VirtualTime::<A, L>::new(nodes, &A::Options::default()).unwrap();
+            for node_count in [3, 5, 7] {
+                let mut cluster =
+                    VirtualTime::<A, L>::new(node_count, &A::Options::default()).unwrap();
                 for _ in 0..5 {
                     let elapsed = cluster.decide().unwrap();
                     assert_eq!(
                         elapsed.as_micros(),
-                        delays * 1_000,
-                        "{} of {nodes}",
+                        expected_delays * 1_000,
+                        "{} of {node_count}",
                         A::NAME
                     );
                 }
             }
         }
     }
-    algorithms::each(&mut CheckEach);
+    algorithms::each(&mut AlgorithmChecker);
 }

@@ -13,9 +13,9 @@ use consensus_core::{
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-const CLIENTS: u32 = 20;
-const OPERATIONS: u64 = 50;
-const KEYS: u64 = 3;
+const CLIENT_COUNT: u32 = 20;
+const OPERATIONS_PER_CLIENT: u64 = 50;
+const KEY_COUNT: u64 = 3;
 
 /// The history and its clock, which ticks at every call and response: the finest real-time order
 /// that clients can observe.
@@ -32,7 +32,7 @@ impl Recorder {
 }
 
 fn operation(client: u32, sequence: u64) -> Operation {
-    let key = Bytes::copy_from_slice(&((u64::from(client) + sequence) % KEYS).to_be_bytes());
+    let key = Bytes::copy_from_slice(&((u64::from(client) + sequence) % KEY_COUNT).to_be_bytes());
     let value = Bytes::from(format!("{client}/{sequence}"));
     match (u64::from(client) * 7 + sequence) % 3 {
         0 => Operation::Get { key },
@@ -77,7 +77,7 @@ async fn run_client(nodes: Vec<Handle>, client: u32, recorder: Recorder) {
     while call_until_final(&nodes, &mut node_index, client, 0, Bytes::new()).await
         == Answer::Unknown
     {}
-    for sequence in 1..=OPERATIONS {
+    for sequence in 1..=OPERATIONS_PER_CLIENT {
         let operation = operation(client, sequence);
         let body = kv::encode(&operation);
         let pending_operation =
@@ -101,18 +101,18 @@ async fn assert_linearizable<A: Runnable>(placement: Placement) {
     let nodes = runtime::cluster::<A>(3, &A::Options::default(), &options).unwrap();
     let handles: Vec<_> = nodes.iter().map(|node| node.handle().clone()).collect();
     let recorder = Recorder::default();
-    let clients: Vec<_> = (0..CLIENTS)
+    let client_tasks: Vec<_> = (0..CLIENT_COUNT)
         .map(|client| tokio::spawn(run_client(handles.clone(), client, recorder.clone())))
         .collect();
-    for client in clients {
-        client.await.unwrap();
+    for task in client_tasks {
+        task.await.unwrap();
     }
     for node in nodes {
         node.shutdown().await.unwrap();
     }
     let entries = std::mem::take(&mut recorder.0.lock().unwrap().0).finish();
     let report = linearizable::check(&entries).unwrap();
-    let total_operations = u64::from(CLIENTS) * OPERATIONS;
+    let total_operations = u64::from(CLIENT_COUNT) * OPERATIONS_PER_CLIENT;
     assert_eq!(report.operations as u64, total_operations, "{report}");
     assert!(report.unknown as u64 <= total_operations / 10, "{report}");
 }

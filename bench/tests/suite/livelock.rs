@@ -16,35 +16,41 @@ const CUTOFF_DELAYS: u64 = 250;
 /// four delays.
 #[test]
 fn three_proposers_in_step_never_decide() {
-    let starts = [Duration::ZERO, D * 4 / 3, D * 8 / 3];
-    for nodes in [5, 7, 9] {
-        let (decided_at, ballots) = staged(nodes, &starts, D * 2_000).unwrap();
-        assert_eq!(decided_at, None, "{nodes} nodes");
+    let start_times = [Duration::ZERO, D * 4 / 3, D * 8 / 3];
+    for node_count in [5, 7, 9] {
+        let (decided_at, ballot_count) = staged(node_count, &start_times, D * 2_000).unwrap();
+        assert_eq!(decided_at, None, "{node_count} nodes");
         // Each of the three begins a ballot every four delays.
-        assert!(ballots >= 3 * 2_000 / 4, "{nodes} nodes, {ballots} ballots");
+        assert!(
+            ballot_count >= 3 * 2_000 / 4,
+            "{node_count} nodes, {ballot_count} ballots"
+        );
     }
 }
 
 /// The second proposer overtakes the first, whose retry comes too late to overtake the second.
 #[test]
 fn two_proposers_a_delay_and_a_half_apart_decide_after_five_and_a_half() {
-    for nodes in [3, 5, 7, 9] {
-        let (decided_at, _) = staged(nodes, &[Duration::ZERO, D * 3 / 2], D * 2_000).unwrap();
-        assert_eq!(decided_at, Some(D * 11 / 2), "{nodes} nodes");
+    for node_count in [3, 5, 7, 9] {
+        let (decided_at, _) = staged(node_count, &[Duration::ZERO, D * 3 / 2], D * 2_000).unwrap();
+        assert_eq!(decided_at, Some(D * 11 / 2), "{node_count} nodes");
     }
 }
 
-/// How many of `seeds` duels were undecided at the cut-off, and the number of attempts per duel.
-fn run_duels(policy: Policy, proposers: usize, seeds: u64) -> (u64, f64) {
-    let verdicts: Vec<_> = (0..seeds)
-        .map(|seed| duel(policy, proposers, CUTOFF_DELAYS, seed).unwrap())
+/// How many of `seed_count` duels were undecided at the cut-off, and the number of attempts per duel.
+fn run_duels(policy: Policy, proposer_count: usize, seed_count: u64) -> (u64, f64) {
+    let verdicts: Vec<_> = (0..seed_count)
+        .map(|seed| duel(policy, proposer_count, CUTOFF_DELAYS, seed).unwrap())
         .collect();
-    let attempts: u64 = verdicts.iter().map(|verdict| verdict.attempts).sum();
+    let total_attempts: u64 = verdicts.iter().map(|verdict| verdict.attempts).sum();
     let undecided_count = verdicts
         .iter()
         .filter(|verdict| verdict.decided.is_none())
         .count();
-    (undecided_count as u64, attempts as f64 / seeds as f64)
+    (
+        undecided_count as u64,
+        total_attempts as f64 / seed_count as f64,
+    )
 }
 
 #[test]
@@ -56,27 +62,27 @@ fn more_proposers_are_worse_without_a_back_off_and_exponential_back_off_always_d
     );
     for policy in POLICIES {
         let mut previous_undecided = 0;
-        for proposers in [2, 3, 5, 7, 9] {
-            let (undecided_count, attempts) = run_duels(policy, proposers, SEEDS);
+        for proposer_count in [2, 3, 5, 7, 9] {
+            let (undecided_count, attempts_per_duel) = run_duels(policy, proposer_count, SEEDS);
             println!(
-                "{:12} {proposers} proposers: {undecided_count:2} {attempts:8.1}",
+                "{:12} {proposer_count} proposers: {undecided_count:2} {attempts_per_duel:8.1}",
                 policy.name
             );
             match policy.backoff {
                 Backoff::None => {
                     assert!(
                         undecided_count >= previous_undecided,
-                        "{proposers} proposers decide more often than fewer"
+                        "{proposer_count} proposers decide more often than fewer"
                     );
-                    if proposers >= 7 {
+                    if proposer_count >= 7 {
                         assert!(
                             2 * undecided_count > SEEDS,
-                            "{proposers} proposers, {undecided_count} undecided"
+                            "{proposer_count} proposers, {undecided_count} undecided"
                         );
                     }
                 }
                 Backoff::Exponential { .. } => {
-                    assert_eq!(undecided_count, 0, "{proposers} proposers")
+                    assert_eq!(undecided_count, 0, "{proposer_count} proposers")
                 }
                 Backoff::Uniform { .. } => {}
             }

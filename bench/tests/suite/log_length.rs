@@ -30,9 +30,9 @@ const RECLAIM_THRESHOLD_SEGMENTS: usize = 4;
 
 #[derive(Default)]
 struct Segment {
-    first: Lsn,
-    last: Lsn,
-    sectors: usize,
+    first_lsn: Lsn,
+    last_lsn: Lsn,
+    sector_count: usize,
 }
 
 /// The segments of one group, oldest first, and how many there have been.
@@ -59,17 +59,17 @@ impl<C: Completion> Disk for SegmentedDisk<C> {
         if log
             .0
             .back()
-            .is_none_or(|newest| newest.sectors >= SECTORS_PER_SEGMENT)
+            .is_none_or(|newest| newest.sector_count >= SECTORS_PER_SEGMENT)
         {
             log.0.push_back(Segment {
-                first: append.first,
+                first_lsn: append.first,
                 ..Segment::default()
             });
             log.1 += 1;
         }
         if let Some(newest) = log.0.back_mut() {
-            newest.last = append.last();
-            newest.sectors += append.bytes.len().div_ceil(SECTOR_BYTES).max(1);
+            newest.last_lsn = append.last();
+            newest.sector_count += append.bytes.len().div_ceil(SECTOR_BYTES).max(1);
         }
         drop(log);
         self.completion.durable(append.group, append.last());
@@ -77,7 +77,7 @@ impl<C: Completion> Disk for SegmentedDisk<C> {
 
     fn release(&mut self, _: GroupId, before: Lsn) {
         let mut log = self.log.lock();
-        while log.0.len() > 1 && log.0.front().is_some_and(|oldest| oldest.last < before) {
+        while log.0.len() > 1 && log.0.front().is_some_and(|oldest| oldest.last_lsn < before) {
             log.0.pop_front();
         }
     }
@@ -89,7 +89,7 @@ impl<C: Completion> Disk for SegmentedDisk<C> {
     fn reclaim(&self, _: GroupId) -> Option<Lsn> {
         let segments = &self.log.lock().0;
         (segments.len() > RECLAIM_THRESHOLD_SEGMENTS)
-            .then(|| segments[segments.len() - RECLAIM_THRESHOLD_SEGMENTS / 2].first)
+            .then(|| segments[segments.len() - RECLAIM_THRESHOLD_SEGMENTS / 2].first_lsn)
     }
 
     fn length(&self) -> Option<u64> {
@@ -102,7 +102,7 @@ struct CountingStore {
     reports: SnapshotReports,
     saved_count: Mutex<usize>,
     /// The size that is reported for each snapshot.
-    size: u64,
+    snapshot_size: u64,
 }
 
 impl SnapshotKeeper for CountingStore {
@@ -112,7 +112,7 @@ impl SnapshotKeeper for CountingStore {
             .saved_count
             .lock()
             .unwrap_or_else(PoisonError::into_inner) += 1;
-        let size = self.size;
+        let size = self.snapshot_size;
         let saved_manifest = Manifest { size, ..manifest };
         self.reports.tell(SnapshotReport::Kept(saved_manifest));
     }
@@ -130,7 +130,7 @@ struct LogStats {
     max_segments: usize,
     /// The total number of segments written.
     segments_written: usize,
-    snapshots: usize,
+    snapshot_count: usize,
 }
 
 /// Runs a single-node group for `minutes`. Its only client writes `writes_per_second` short values per
@@ -139,7 +139,7 @@ async fn run_for<A>(
     minutes: u64,
     writes_per_second: u32,
     state_bytes: u64,
-    snapshot_bytes: usize,
+    snapshot_threshold_bytes: usize,
 ) -> LogStats
 where
     A: Runnable + Algorithm<Request = Request, Event = Event>,
@@ -153,14 +153,14 @@ where
         completion: parts.reports.completion(),
     });
     let limits = Limits {
-        snapshot_bytes,
+        snapshot_bytes: snapshot_threshold_bytes,
         ..Limits::default()
     };
     let service = LogService::new(parts.node, KeyValue::default(), limits);
     let snapshot_store = Arc::new(CountingStore {
         reports: SnapshotReports::default(),
         saved_count: Mutex::default(),
-        size: state_bytes,
+        snapshot_size: state_bytes,
     });
     let snapshots = Snapshots {
         reports: snapshot_store.reports.clone(),
@@ -190,14 +190,14 @@ where
     }
     assert!(sequence + 100 > minutes * 60 * u64::from(writes_per_second));
     node.shutdown().await.expect("it stops in order");
-    let snapshots = *snapshot_store
+    let snapshot_count = *snapshot_store
         .saved_count
         .lock()
         .unwrap_or_else(PoisonError::into_inner);
     LogStats {
         max_segments,
         segments_written: log.lock().1,
-        snapshots,
+        snapshot_count,
     }
 }
 
@@ -209,7 +209,7 @@ async fn an_idle_leader_does_not_fill_its_disk() {
         stats.segments_written > 40 && stats.max_segments <= RECLAIM_THRESHOLD_SEGMENTS + 2,
         "{stats:?}"
     );
-    assert!(stats.snapshots <= 2, "nothing is new: {stats:?}");
+    assert!(stats.snapshot_count <= 2, "nothing is new: {stats:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -230,11 +230,14 @@ async fn a_state_larger_than_the_log_is_not_snapshotted_to_reclaim_space() {
     let large_state_bytes = (20 * SECTORS_PER_SEGMENT * SECTOR_BYTES) as u64;
     let stats = run_for::<Raft>(20, 10, large_state_bytes, 1 << 30).await;
     assert!((15..30).contains(&stats.max_segments), "{stats:?}");
-    assert!(stats.snapshots <= stats.segments_written / 15, "{stats:?}");
+    assert!(
+        stats.snapshot_count <= stats.segments_written / 15,
+        "{stats:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn no_snapshot_is_taken_when_snapshots_are_disabled() {
     let stats = run_for::<Raft>(20, 10, 1 << 10, 0).await;
-    assert_eq!(stats.snapshots, 0, "{stats:?}");
+    assert_eq!(stats.snapshot_count, 0, "{stats:?}");
 }

@@ -41,13 +41,16 @@ async fn call_until_final(nodes: &[Handle], client: &mut Client) -> Answer {
     }
 }
 
-/// Opens a session and executes `operations` operations sequentially. Returns their latencies.
-async fn run_operations<A: Runnable>(nodes: &[Running<A>], operations: usize) -> Vec<Duration> {
+/// Opens a session and executes `operation_count` operations sequentially. Returns their latencies.
+async fn run_operations<A: Runnable>(
+    nodes: &[Running<A>],
+    operation_count: usize,
+) -> Vec<Duration> {
     let mut client = Client::new(A::CONTRACT, 1, nodes.len() as u16, 64);
     let handles = handles(nodes);
     call_until_final(&handles, &mut client).await;
     let mut latencies = Vec::new();
-    while latencies.len() < operations {
+    while latencies.len() < operation_count {
         client.advance();
         let started_at = Instant::now();
         let response = call_until_final(&handles, &mut client).await;
@@ -59,10 +62,10 @@ async fn run_operations<A: Runnable>(nodes: &[Running<A>], operations: usize) ->
     latencies
 }
 
-async fn serves_on_links_of_any_length<A: Runnable>(round_trips: u32) {
-    for one_way in [1, 40, 100, 150, 300].map(ms) {
+async fn serves_on_links_of_any_length<A: Runnable>(max_round_trips: u32) {
+    for one_way_delay in [1, 40, 100, 150, 300].map(ms) {
         for node_count in [3, 5] {
-            let distances = Distances::new(one_way);
+            let distances = Distances::new(one_way_delay);
             let protocol_options = A::Options::default();
             let nodes = distant_cluster::<A>(
                 node_count,
@@ -73,11 +76,11 @@ async fn serves_on_links_of_any_length<A: Runnable>(round_trips: u32) {
             .unwrap();
             let latencies = timeout(Duration::from_secs(20), run_operations(&nodes, 10)).await;
             let latencies =
-                latencies.unwrap_or_else(|_| panic!("{}: {one_way:?} one way", A::NAME));
-            let max_latency = 2 * one_way * round_trips + ms(5);
+                latencies.unwrap_or_else(|_| panic!("{}: {one_way_delay:?} one way", A::NAME));
+            let max_latency = 2 * one_way_delay * max_round_trips + ms(5);
             assert!(
                 latencies.iter().all(|latency| *latency <= max_latency),
-                "{} at {one_way:?} one way: {latencies:?}",
+                "{} at {one_way_delay:?} one way: {latencies:?}",
                 A::NAME
             );
         }
@@ -149,7 +152,7 @@ impl Disk for SlowDisk {
 /// Nodes that measure short round trips to each other.
 struct NearPeers<M> {
     peers: Peers<M>,
-    others: Vec<NodeId>,
+    peer_ids: Vec<NodeId>,
 }
 
 impl<M: Wire + Send + 'static> Transport<M> for NearPeers<M> {
@@ -162,7 +165,7 @@ impl<M: Wire + Send + 'static> Transport<M> for NearPeers<M> {
     }
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
-        self.others.iter().map(|other| (*other, ms(1))).collect()
+        self.peer_ids.iter().map(|other| (*other, ms(1))).collect()
     }
 }
 
@@ -177,12 +180,12 @@ async fn multipaxos_serves_where_every_sync_takes_long() {
     let protocol_options = multipaxos::Options::default();
     let parts = parts::<multipaxos::MultiPaxos>(3, &protocol_options, &options);
     let nodes = parts.into_iter().map(|node_parts| {
-        let others = node_parts
+        let peer_ids = node_parts
             .members
             .iter()
             .filter(|node| *node != node_parts.node);
         let transport = NearPeers {
-            others: others.collect(),
+            peer_ids: peer_ids.collect(),
             peers: node_parts.transport,
         };
         let disk = SlowDisk::new(node_parts.reports.completion(), ms(200));
@@ -260,11 +263,11 @@ async fn assert_leader_is_stable<A: Runnable>(distances: &Distances, node_count:
 /// timeouts by different factors.
 #[tokio::test(start_paused = true)]
 async fn nodes_at_different_distances_keep_one_leader() {
-    let long_links = Distances::new(ms(300));
-    long_links.set(NodeId(1), NodeId(2), Some(ms(1)));
+    let one_far_node = Distances::new(ms(300));
+    one_far_node.set(NodeId(1), NodeId(2), Some(ms(1)));
     let detour = Distances::new(ms(1));
     detour.set(NodeId(1), NodeId(3), Some(ms(300)));
-    for distances in [long_links, detour] {
+    for distances in [one_far_node, detour] {
         assert_leader_is_stable::<raft::Raft>(&distances, 3).await;
         assert_leader_is_stable::<multipaxos::MultiPaxos>(&distances, 3).await;
     }
@@ -275,8 +278,12 @@ async fn five_regions_keep_one_leader() {
     let distances = Distances::new(ms(1));
     for a in 0..5 {
         for b in 0..a {
-            let one_way = bench::planet::round_trip(a, b) / 2;
-            distances.set(NodeId(a as u16 + 1), NodeId(b as u16 + 1), Some(one_way));
+            let one_way_delay = bench::planet::round_trip(a, b) / 2;
+            distances.set(
+                NodeId(a as u16 + 1),
+                NodeId(b as u16 + 1),
+                Some(one_way_delay),
+            );
         }
     }
     assert_leader_is_stable::<raft::Raft>(&distances, 5).await;
@@ -326,12 +333,12 @@ async fn assert_adapts_to_latency_changes<A: Runnable>() {
         distant_cluster::<A>(3, &protocol_options, &Options::default(), &distances).unwrap();
     run_operations(&nodes, 3).await;
     let links = [(1, 2), (1, 3), (2, 3)];
-    for one_way in [300, 1, 300, 1].map(ms) {
+    for one_way_delay in [300, 1, 300, 1].map(ms) {
         for (a, b) in links {
-            distances.set(NodeId(a), NodeId(b), Some(one_way));
+            distances.set(NodeId(a), NodeId(b), Some(one_way_delay));
         }
         let latencies = timeout(Duration::from_secs(15), run_operations(&nodes, 3)).await;
-        latencies.unwrap_or_else(|_| panic!("{}: no service at {one_way:?}", A::NAME));
+        latencies.unwrap_or_else(|_| panic!("{}: no service at {one_way_delay:?}", A::NAME));
         let all_nodes: Vec<_> = nodes.iter().collect();
         let initial_leader = wait_for_leader(&all_nodes).await;
         sleep(Duration::from_secs(20)).await;
@@ -358,11 +365,11 @@ async fn assert_leader_is_replaced_within<A: Runnable>(timeout: Duration) {
     run_operations(&nodes, 3).await;
     let all_nodes: Vec<_> = nodes.iter().collect();
     let killed_leader = wait_for_leader(&all_nodes).await.0;
-    let index = nodes
+    let leader_index = nodes
         .iter()
         .position(|node| node.node() == killed_leader)
         .unwrap();
-    drop(nodes.remove(index));
+    drop(nodes.remove(leader_index));
     let (started_at, survivors) = (Instant::now(), [&nodes[0], &nodes[1]]);
     while survivors
         .iter()
@@ -401,8 +408,8 @@ async fn no_read_is_stale<A: Runnable>(protocol_options: &A::Options) {
         let _ = timeout(Duration::from_secs(10), transfer).await;
         sleep(ms(100)).await;
     }
-    let call = |node: usize, client, sequence, body| {
-        let pending_call = handles[node].call(ClientId(client), Sequence(sequence), body);
+    let call = |node_index: usize, client, sequence, body| {
+        let pending_call = handles[node_index].call(ClientId(client), Sequence(sequence), body);
         timeout(Duration::from_secs(1), pending_call)
     };
     call(0, 1, 0, bytes::Bytes::new()).await.unwrap();
@@ -417,8 +424,8 @@ async fn no_read_is_stale<A: Runnable>(protocol_options: &A::Options) {
     let Ok(Answer::Done(old_response)) = call(0, 1, 2, get()).await else {
         panic!("{}: the leader does not respond", A::NAME);
     };
-    for other in 2..=5 {
-        distances.set(NodeId(1), NodeId(other), None);
+    for peer in 2..=5 {
+        distances.set(NodeId(1), NodeId(peer), None);
     }
     let near_nodes = [all_nodes[1], all_nodes[2], all_nodes[3]];
     while near_nodes

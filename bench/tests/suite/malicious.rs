@@ -30,7 +30,7 @@ const MAX_RECORDED_STATES: usize = 150;
 /// The number of messages that are recorded per kind.
 const SAMPLES_PER_KIND: usize = 6;
 /// Forged messages for each algorithm.
-const FORGED_MESSAGES: usize = 30_000;
+const FORGED_MESSAGE_COUNT: usize = 30_000;
 /// A Raft follower stops with this panic when its leader replaces a committed entry. To accept the entry
 /// would be worse, and a correct leader never does this.
 const EXPECTED_PANIC: &str = "leader completeness: ";
@@ -91,7 +91,8 @@ impl<A: Algorithm> Node<A> {
             (self.durable_lsn, self.last_lsn) = (Some(last_lsn), last_lsn);
         }
         for (timer, delay) in self.effects.take_timers() {
-            self.timers.retain(|(pending, _)| *pending != timer);
+            self.timers
+                .retain(|(pending_timer, _)| *pending_timer != timer);
             self.timers
                 .extend(delay.map(|delay| (timer, *delay.start())));
         }
@@ -100,7 +101,7 @@ impl<A: Algorithm> Node<A> {
 }
 
 /// A recorded state: the node, how much of its log was durable, and which timers were set.
-struct State<A: Algorithm> {
+struct RecordedState<A: Algorithm> {
     id: NodeId,
     protocol: A,
     last_lsn: Lsn,
@@ -108,7 +109,7 @@ struct State<A: Algorithm> {
 }
 
 struct Recording<A: Algorithm> {
-    states: Vec<State<A>>,
+    states: Vec<RecordedState<A>>,
     messages: BTreeMap<&'static str, Vec<Vec<u8>>>,
     now: Time,
 }
@@ -116,11 +117,11 @@ struct Recording<A: Algorithm> {
 /// Three nodes that decide some commands, lose a message now and then, and handle their timers.
 fn record<A: Algorithm, L: Load<A>>() -> Recording<A> {
     let members = Members::new((1..=3).map(NodeId)).unwrap();
-    let start = |id| {
+    let start_node = |id| {
         let config = A::config(&A::Options::default(), &members, id).unwrap();
         Node::new(id, A::recover(config, Boot(1), []).unwrap(), Lsn::ZERO)
     };
-    let mut nodes: Vec<Node<A>> = members.iter().map(start).collect();
+    let mut nodes: Vec<Node<A>> = members.iter().map(start_node).collect();
     let mut inboxes: Vec<VecDeque<Input<A>>> = (0..3).map(|_| [Input::Start].into()).collect();
     let (mut load, mut proposed_count) = (L::new(3), 0);
     let mut recording = Recording {
@@ -137,7 +138,7 @@ fn record<A: Algorithm, L: Load<A>>() -> Recording<A> {
                 && step % 7 < 3
                 && recording.states.len() < MAX_RECORDED_STATES
             {
-                recording.states.push(State {
+                recording.states.push(RecordedState {
                     id: node.id,
                     protocol: node.protocol.clone(),
                     last_lsn: node.last_lsn,
@@ -175,12 +176,15 @@ fn record<A: Algorithm, L: Load<A>>() -> Recording<A> {
             load.propose(1, &mut |to, request| {
                 inboxes[usize::from(to.0) - 1].push_back(Input::Request(request));
             });
-        } else if let Some((timer, delay)) =
-            nodes[node_index].timers.iter().min_by_key(|a| a.1).copied()
+        } else if let Some((timer, delay)) = nodes[node_index]
+            .timers
+            .iter()
+            .min_by_key(|timer_entry| timer_entry.1)
+            .copied()
         {
             nodes[node_index]
                 .timers
-                .retain(|(existing, _)| *existing != timer);
+                .retain(|(pending_timer, _)| *pending_timer != timer);
             recording.now = recording.now + delay;
             inboxes[node_index].push_back(Input::Timer(timer));
         }
@@ -209,12 +213,12 @@ fn forge_variants(bytes: &[u8]) -> Vec<Vec<u8>> {
             variants.push([&bytes[..offset], &[byte], &bytes[offset + 1..]].concat());
         }
         let rest = &bytes[offset..];
-        let length = rest
+        let varint_len = rest
             .iter()
             .position(|byte| byte & 0x80 == 0)
-            .map_or(1, |n| n + 1);
+            .map_or(1, |last_byte_offset| last_byte_offset + 1);
         for varint in EXTREME_VARINTS {
-            variants.push([&bytes[..offset], varint, &rest[length..]].concat());
+            variants.push([&bytes[..offset], varint, &rest[varint_len..]].concat());
         }
     }
     variants
@@ -222,7 +226,7 @@ fn forge_variants(bytes: &[u8]) -> Vec<Vec<u8>> {
 
 /// Delivers `message` to a copy of the state. Returns the panic message if the node panics.
 fn deliver<A: Algorithm>(
-    state: &State<A>,
+    state: &RecordedState<A>,
     from: NodeId,
     message: &A::Message,
     now: Time,
@@ -247,7 +251,7 @@ fn deliver<A: Algorithm>(
             Ok(payload) => *payload,
             Err(payload) => payload
                 .downcast::<&str>()
-                .map_or_else(|_| "?".into(), |w| w.to_string()),
+                .map_or_else(|_| "?".into(), |text| text.to_string()),
         })
 }
 
@@ -266,8 +270,8 @@ impl Visitor for MaliciousMember {
         };
         let messages_by_kind: Vec<Vec<A::Message>> =
             recording.messages.values().map(decode_variants).collect();
-        let (mut expected_panics, mut rng) = (0, Pcg64::new(10, 1));
-        for iteration in 0..FORGED_MESSAGES {
+        let (mut expected_panic_count, mut rng) = (0, Pcg64::new(10, 1));
+        for iteration in 0..FORGED_MESSAGE_COUNT {
             // Rare kinds of messages are used as often as common ones.
             let messages_of_kind = &messages_by_kind[iteration % messages_by_kind.len()];
             let message =
@@ -277,7 +281,7 @@ impl Visitor for MaliciousMember {
             let from = NodeId(senders[rng.random_range(0..3)]);
             match deliver(state, from, message, recording.now) {
                 Some(panic_message) if panic_message.starts_with(EXPECTED_PANIC) => {
-                    expected_panics += 1
+                    expected_panic_count += 1
                 }
                 Some(panic_message) => {
                     let (name, node) = (A::NAME, state.id);
@@ -290,12 +294,12 @@ impl Visitor for MaliciousMember {
             }
         }
         println!(
-            "{}: {FORGED_MESSAGES} forged messages out of {} messages of {} kinds, {expected_panics} stops by name",
+            "{}: {FORGED_MESSAGE_COUNT} forged messages out of {} messages of {} kinds, {expected_panic_count} stops by name",
             A::NAME,
             messages_by_kind.iter().map(Vec::len).sum::<usize>(),
             messages_by_kind.len()
         );
-        if expected_panics > FORGED_MESSAGES / 2 || messages_by_kind.len() < 5 {
+        if expected_panic_count > FORGED_MESSAGE_COUNT / 2 || messages_by_kind.len() < 5 {
             self.0
                 .push(format!("{}: hardly anything was tried", A::NAME));
         }
@@ -312,10 +316,10 @@ fn x10_no_message_of_a_member_makes_a_node_panic() {
     let mut member = MaliciousMember::default();
     // Otherwise hundreds of expected panics would hide everything else. The hook is shared by all
     // tests, so tests that fail meanwhile must still print their message.
-    let hook = std::panic::take_hook();
+    let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic_info| {
         if !IS_SILENT.get() {
-            hook(panic_info);
+            previous_hook(panic_info);
         }
     }));
     IS_SILENT.set(true);

@@ -56,7 +56,7 @@ fn the_end_of_a_chain_commits_after_two_delays() {
     let raft_verdict =
         fail::<Raft>(Shape::Chain, &raft::Options::default()).expect("no invariant breaks");
     for verdict in [multipaxos_verdict, raft_verdict] {
-        let delays = verdict.progress.as_ref().map(Duration::as_millis);
-        assert_eq!(delays, Some(2), "{verdict:?}");
+        let progress_ms = verdict.progress.as_ref().map(Duration::as_millis);
+        assert_eq!(progress_ms, Some(2), "{verdict:?}");
     }
 }

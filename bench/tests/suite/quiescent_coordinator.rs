@@ -15,12 +15,12 @@ use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn measure_idle_cost(prepare: Option<fn(&mut OverRaft)>) -> Idle {
+fn measure_idle_cost(allow_quiescence: Option<fn(&mut OverRaft)>) -> Idle {
     let laboratory = Laboratory::<Options<Over<Raft>>> {
         settle: MINUTE,
         ..Laboratory::default()
     };
-    let idle_cost = laboratory.idle::<OverRaft>(prepare, 10 * MINUTE);
+    let idle_cost = laboratory.idle::<OverRaft>(allow_quiescence, 10 * MINUTE);
     idle_cost.expect("no violation")
 }
 
@@ -46,11 +46,15 @@ fn an_idle_coordinator_costs_next_to_nothing() {
 /// Under all faults of the simulator.
 fn check_all_properties<A: Algorithm>() {
     for seed in 0..50 {
-        let prepare: fn(&mut A) = match seed % 2 {
+        let allow_quiescence: fn(&mut A) = match seed % 2 {
             0 => |machine| machine.may_rest(0),
             _ => |machine| machine.may_rest(2),
         };
-        let outcome = simulate(seed, RunOptions::default().with_quiescence(prepare)).outcome;
+        let outcome = simulate(
+            seed,
+            RunOptions::default().with_quiescence(allow_quiescence),
+        )
+        .outcome;
         let violation = &outcome.violation;
         assert!(
             violation.is_none(),

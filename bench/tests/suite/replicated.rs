@@ -15,8 +15,8 @@ use consensus_core::{
 
 /// AC1 to AC3 and `one_disk` under all faults, then progress once a core of nodes is healed, then a constant
 /// sum of money.
-fn check_all_properties<A: Algorithm>(seeds: u64) {
-    let summary = hold::<A>(0..seeds, &Settings::default(), &|_| {});
+fn check_all_properties<A: Algorithm>(seed_count: u64) {
+    let summary = hold::<A>(0..seed_count, &Settings::default(), &|_| {});
     for kind in [
         FaultKind::Kill,
         FaultKind::Cut,
@@ -29,10 +29,10 @@ fn check_all_properties<A: Algorithm>(seeds: u64) {
             "{kind} was never injected"
         );
     }
-    let completed = summary.operations - summary.unknown;
+    let completed_operations = summary.operations - summary.unknown;
     assert!(
-        completed > seeds * 20,
-        "too few operations completed: {completed}"
+        completed_operations > seed_count * 20,
+        "too few operations completed: {completed_operations}"
     );
     for name in [
         "ac1_agreement",
@@ -126,13 +126,13 @@ fn a_machine_depends_on_a_majority_of_each_shard_that_it_does_not_replicate() {
     // Shard 1 is on machines 1 to 3, and shard 2 on machines 2 to 4.
     let dependencies = |node| OverShards::dependencies(&options, &members, NodeId(node));
     assert_eq!(dependencies(2), []);
-    let [shard] = &dependencies(1)[..] else {
+    let [shard_dependency] = &dependencies(1)[..] else {
         panic!("machine 1 lacks one shard");
     };
-    assert_eq!(shard.check(|node| node.0 != 4), Ok(()));
+    assert_eq!(shard_dependency.check(|node| node.0 != 4), Ok(()));
     let expected_error = "cannot reach a majority of shard 2: no connection to nodes 3, 4";
     assert_eq!(
-        shard.check(|node| node.0 < 3),
+        shard_dependency.check(|node| node.0 < 3),
         Err(expected_error.to_owned())
     );
 }

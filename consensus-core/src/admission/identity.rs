@@ -80,6 +80,7 @@ impl OwnDisk {
 
     /// Whether `member`, this node's entry in the membership at `index`, refers to this disk.
     #[must_use]
+    #[doc(alias = "is_referenced_by")]
     pub fn is_meant_by(&self, index: Index, member: &Member) -> bool {
         match member.disk == DiskId::default() {
             true => self
@@ -164,6 +165,7 @@ pub struct Roster {
     /// The index of the entry or snapshot that holds `members`.
     pub index: Index,
     /// The replica knows that the log is committed up to here, and has all memberships up to here.
+    #[doc(alias = "commit_index")]
     pub committed: Index,
     /// The commit index of the group's leader, which a replica that catches up has yet to reach.
     /// `None` while the replica does not know it. Defaults to `committed`.

@@ -8,8 +8,10 @@ use crate::{DiskId, Index, NodeId};
 #[non_exhaustive]
 pub struct PeerHistory<'a> {
     /// The disk with which the peer bootstrapped the group, if that was recorded.
+    #[doc(alias = "bootstrap_disk")]
     pub bootstrap: Option<DiskId>,
     /// The last claim of the peer that this process has accepted.
+    #[doc(alias = "previous_claim")]
     pub previous: Option<&'a Claim>,
 }
 
@@ -107,8 +109,9 @@ fn admit_in_log(
     let standing = claim.standing_in(listing.log);
     let other_disk_claim = history
         .previous
-        .filter(|previous| previous.disk != claim.disk);
-    let other_standing = other_disk_claim.map(|previous| previous.standing_in(listing.log));
+        .filter(|previous_claim| previous_claim.disk != claim.disk);
+    let other_standing =
+        other_disk_claim.map(|previous_claim| previous_claim.standing_in(listing.log));
     let other_listed_at = other_standing.map_or(Index::ZERO, Standing::listed_at);
 
     // The newest committed evidence decides which disk is the member. It is the peer's claim, an

@@ -11,7 +11,7 @@ use crate::{
 use alloc::{vec, vec::Vec};
 
 const PEER: NodeId = NodeId(3);
-const UNNAMED: DiskId = DiskId(0);
+const UNNAMED_DISK: DiskId = DiskId(0);
 /// The disks of the peer, in the order in which it had them.
 const FIRST_DISK: DiskId = DiskId(1);
 const SECOND_DISK: DiskId = DiskId(2);
@@ -28,7 +28,7 @@ fn member(node: NodeId, disk: DiskId) -> Member {
 
 fn without_peer() -> Membership {
     Membership {
-        voters: vec![member(NodeId(1), UNNAMED)],
+        voters: vec![member(NodeId(1), UNNAMED_DISK)],
         ..Membership::default()
     }
 }
@@ -54,15 +54,24 @@ fn added_claim(disk: DiskId, index: u64) -> Claim {
     Claim::new(disk, Added(Index(index)))
 }
 
-fn admit_peer(roster: &Roster, claim: &Claim, previous: Option<&Claim>) -> Result<(), Rejection> {
+fn admit_peer(
+    roster: &Roster,
+    claim: &Claim,
+    previous_claim: Option<&Claim>,
+) -> Result<(), Rejection> {
     let rosters = core::slice::from_ref(roster);
-    admit(Some(rosters), PEER, claim, PeerHistory::new(None, previous))
+    admit(
+        Some(rosters),
+        PEER,
+        claim,
+        PeerHistory::new(None, previous_claim),
+    )
 }
 
 /// The committed memberships of a peer that loses two disks.
 fn two_readmissions() -> Vec<(Index, Membership)> {
     let history = [
-        (0, with_peer_as_voter(UNNAMED)),
+        (0, with_peer_as_voter(UNNAMED_DISK)),
         (10, without_peer()),
         (20, with_peer_as_learner(SECOND_DISK)),
         (30, with_peer_as_voter(SECOND_DISK)),
@@ -84,22 +93,22 @@ fn a_disk_is_counted_only_for_itself_or_once_it_has_caught_up() {
         (OwnDisk::replacement(SECOND_DISK), 2, 5),
         (OwnDisk::replacement(THIRD_DISK), 5, 7),
     ];
-    for (position, (index, members)) in history.iter().enumerate() {
+    for (receiver_position, (index, members)) in history.iter().enumerate() {
         let receiver = Roster::new(*index, members.clone(), *index, Initial);
         for (disk, added_at, lost_at) in disks {
-            for length in 1..=lost_at {
-                let own_history = history[..length]
+            for peer_history_len in 1..=lost_at {
+                let own_history = history[..peer_history_len]
                     .iter()
                     .map(|(index, members)| (*index, members));
                 let standing = disk.standing(PEER, own_history, Index(u64::MAX));
                 let is_listed = disk.is_in(PEER, *index, members);
-                let is_later = position < added_at && added_at < length;
-                let expected = members.find(PEER).is_none() || is_listed || is_later;
+                let is_later = receiver_position < added_at && added_at < peer_history_len;
+                let is_admitted = members.find(PEER).is_none() || is_listed || is_later;
                 for bootstrap in [None, Some(FIRST_DISK)] {
                     let (claim, rosters) = (Claim::new(disk.id(), standing), [receiver.clone()]);
                     let history = PeerHistory::new(bootstrap, None);
                     let result = admit(Some(&rosters), PEER, &claim, history);
-                    assert_eq!(result.is_ok(), expected, "{claim:?} at {receiver:?}");
+                    assert_eq!(result.is_ok(), is_admitted, "{claim:?} at {receiver:?}");
                 }
             }
         }
@@ -131,7 +140,7 @@ fn an_uncommitted_membership_at_a_higher_index_does_not_outrank_a_claim() {
 fn an_earlier_disk_is_rejected_once_a_later_one_was_seen() {
     let (second_claim, third_claim) = (added_claim(SECOND_DISK, 30), added_claim(THIRD_DISK, 50));
     for lagging_receiver in [
-        roster(with_peer_as_voter(UNNAMED), 0, 5),
+        roster(with_peer_as_voter(UNNAMED_DISK), 0, 5),
         roster(with_peer_as_voter(SECOND_DISK), 30, 35),
     ] {
         assert_eq!(
@@ -179,20 +188,20 @@ fn an_unnamed_learner_may_have_any_disk_until_it_may_vote() {
     );
     assert_eq!(
         admit_peer(
-            &roster(with_peer_as_learner(UNNAMED), 20, 20),
+            &roster(with_peer_as_learner(UNNAMED_DISK), 20, 20),
             &blank_claim,
             Some(&initial_claim)
         ),
         Ok(())
     );
-    let mut joint_members = with_peer_as_learner(UNNAMED);
-    joint_members.outgoing = with_peer_as_voter(UNNAMED).voters;
-    let mut members_with_other_learner = with_peer_as_voter(UNNAMED);
+    let mut joint_members = with_peer_as_learner(UNNAMED_DISK);
+    joint_members.outgoing = with_peer_as_voter(UNNAMED_DISK).voters;
+    let mut members_with_other_learner = with_peer_as_voter(UNNAMED_DISK);
     members_with_other_learner
         .learners
-        .push(member(NodeId(4), UNNAMED));
+        .push(member(NodeId(4), UNNAMED_DISK));
     let voting_rosters = [
-        roster(with_peer_as_learner(UNNAMED), 20, 19),
+        roster(with_peer_as_learner(UNNAMED_DISK), 20, 19),
         roster(joint_members, 20, 20),
         roster(members_with_other_learner, 20, 20),
     ];
@@ -207,24 +216,24 @@ fn an_unnamed_learner_may_have_any_disk_until_it_may_vote() {
 
 #[test]
 fn an_unnamed_voter_keeps_its_disk_unless_another_one_is_shown_to_be_later() {
-    let roster = roster(with_peer_as_voter(UNNAMED), 60, 60);
-    let (early, late) = (Added(Index(20)), Added(Index(50)));
-    let expected = [
+    let roster = roster(with_peer_as_voter(UNNAMED_DISK), 60, 60);
+    let (added_early, added_late) = (Added(Index(20)), Added(Index(50)));
+    let cases = [
         (Initial, Initial, false),
         (Initial, Joining, true),
-        (Initial, early, false),
-        (early, Initial, true),
-        (early, Joining, true),
-        (early, early, false),
-        (early, late, false),
-        (late, early, true),
+        (Initial, added_early, false),
+        (added_early, Initial, true),
+        (added_early, Joining, true),
+        (added_early, added_early, false),
+        (added_early, added_late, false),
+        (added_late, added_early, true),
     ];
-    for (standing, previous_standing, is_admitted) in expected {
-        let (claim, previous) = (
+    for (standing, previous_standing, is_admitted) in cases {
+        let (claim, previous_claim) = (
             Claim::new(THIRD_DISK, standing),
             Claim::new(SECOND_DISK, previous_standing),
         );
-        let result = admit_peer(&roster, &claim, Some(&previous));
+        let result = admit_peer(&roster, &claim, Some(&previous_claim));
         assert_eq!(
             result.is_ok(),
             is_admitted,
@@ -267,10 +276,14 @@ fn every_shard_has_to_admit_a_machine_by_its_own_indexes() {
         );
         (claim.standing, result.is_ok())
     };
-    let (early, late, added_in_all_logs) = (Added(Index(20)), Added(Index(50)), Added(Index::ZERO));
-    assert_eq!(admits([late, late]), (added_in_all_logs, true));
-    assert_eq!(admits([late, early]), (added_in_all_logs, false));
-    assert_eq!(admits([Joining, late]), (Joining, false));
+    let (added_early, added_late, added_in_all_logs) =
+        (Added(Index(20)), Added(Index(50)), Added(Index::ZERO));
+    assert_eq!(admits([added_late, added_late]), (added_in_all_logs, true));
+    assert_eq!(
+        admits([added_late, added_early]),
+        (added_in_all_logs, false)
+    );
+    assert_eq!(admits([Joining, added_late]), (Joining, false));
     assert_eq!(
         Claim::of(OwnDisk::replacement(THIRD_DISK), &[]).standing,
         Joining
@@ -290,7 +303,11 @@ fn an_unnamed_member_means_a_disk_from_the_entry_that_added_it() {
     ];
     for (disk, expected) in disks {
         let is_in = |members| [0, 19, 20].map(|index| disk.is_in(PEER, Index(index), &members));
-        assert_eq!(is_in(with_peer_as_voter(UNNAMED)), expected, "{disk:?}");
+        assert_eq!(
+            is_in(with_peer_as_voter(UNNAMED_DISK)),
+            expected,
+            "{disk:?}"
+        );
         assert_eq!(
             (
                 is_in(with_peer_as_voter(FIRST_DISK)),
@@ -305,8 +322,8 @@ fn an_unnamed_member_means_a_disk_from_the_entry_that_added_it() {
 #[test]
 fn a_disk_claims_only_committed_indexes() {
     let history = two_readmissions();
-    let standing = |disk: OwnDisk, length: usize, commit_index| {
-        let own_history = history[..length]
+    let standing = |disk: OwnDisk, history_len: usize, commit_index| {
+        let own_history = history[..history_len]
             .iter()
             .map(|(index, members)| (*index, members));
         disk.standing(PEER, own_history, Index(commit_index))
@@ -347,14 +364,17 @@ fn an_initial_disk_stays_initial_until_an_entry_names_it() {
     let standing =
         |disk: OwnDisk, members: Membership| disk.standing(PEER, [(Index(5), &members)], Index(5));
     let initial_disk = OwnDisk::initial(FIRST_DISK);
-    assert_eq!(standing(initial_disk, with_peer_as_voter(UNNAMED)), Initial);
+    assert_eq!(
+        standing(initial_disk, with_peer_as_voter(UNNAMED_DISK)),
+        Initial
+    );
     assert_eq!(
         standing(initial_disk, with_peer_as_voter(FIRST_DISK)),
         Added(Index(5))
     );
     let new_node_disk = OwnDisk::new_node(FIRST_DISK);
     assert_eq!(
-        standing(new_node_disk, with_peer_as_voter(UNNAMED)),
+        standing(new_node_disk, with_peer_as_voter(UNNAMED_DISK)),
         Added(Index(5))
     );
 }

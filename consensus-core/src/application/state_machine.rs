@@ -69,6 +69,7 @@ pub trait StateMachine {
     /// need not be synced. The state is valid only together with its node's data directory; if that
     /// is lost, so is the state. A node rejects a state that has applied commands if its data
     /// directory is new, and stops if the state is ahead of the cluster's log.
+    #[doc(alias = "applied_index")]
     fn applied(&self) -> Index {
         Index::ZERO
     }
@@ -159,6 +160,7 @@ pub trait StateMachine {
 
     /// Serves a request that asks which node is the leader, or returns `None` for any other
     /// request. Not linearizable: `leader` is this node's local view.
+    #[doc(alias = "serve_leader_query")]
     fn who_leads(&self, body: &[u8], leader: Option<crate::NodeId>) -> Option<Bytes> {
         let _ = (body, leader);
         None

@@ -263,7 +263,7 @@ fn encode_tagged(tag: u8, value: &impl Serialize) -> Result<Vec<u8>, TypedError>
     Ok(bytes)
 }
 
-fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TypedError> {
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TypedError> {
     ciborium::from_reader(bytes).map_err(|error| TypedError::Read(error.to_string()))
 }
 
@@ -271,6 +271,7 @@ fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TypedError> {
 ///
 /// # Errors
 /// [`TypedError::Write`].
+#[doc(alias = "encode_command")]
 pub fn command<T: IndexedApplication>(command: &T::Command) -> Result<Bytes, TypedError> {
     encode_tagged(COMMAND_TAG, command).map(Bytes::from)
 }
@@ -279,6 +280,7 @@ pub fn command<T: IndexedApplication>(command: &T::Command) -> Result<Bytes, Typ
 ///
 /// # Errors
 /// [`TypedError::Write`].
+#[doc(alias = "encode_query")]
 pub fn query<T: IndexedApplication>(query: &T::Query) -> Result<Bytes, TypedError> {
     encode_tagged(QUERY_TAG, query).map(Bytes::from)
 }
@@ -287,17 +289,18 @@ pub fn query<T: IndexedApplication>(query: &T::Query) -> Result<Bytes, TypedErro
 ///
 /// # Errors
 /// [`TypedError::Refused`], [`TypedError::ReplyLost`], [`TypedError::Read`].
+#[doc(alias = "decode_reply")]
 pub fn reply<T: IndexedApplication>(response: &[u8]) -> Result<T::Reply, TypedError> {
-    let text = |reason| String::from_utf8_lossy(reason).into_owned();
+    let to_text = |reason| String::from_utf8_lossy(reason).into_owned();
     match response.split_first() {
-        Some((&REPLY_TAG, reply)) => match read(reply) {
+        Some((&REPLY_TAG, reply)) => match decode(reply) {
             Err(TypedError::Read(reason)) => Err(TypedError::Read(format!(
                 "{reason}; if this is the reply to a command, the command was applied: do not resend it"
             ))),
             reply => reply,
         },
-        Some((&REJECTED_TAG, reason)) => Err(TypedError::Refused(text(reason))),
-        Some((&REPLY_LOST_TAG, reason)) => Err(TypedError::ReplyLost(text(reason))),
+        Some((&REJECTED_TAG, reason)) => Err(TypedError::Refused(to_text(reason))),
+        Some((&REPLY_LOST_TAG, reason)) => Err(TypedError::ReplyLost(to_text(reason))),
         _ => Err(TypedError::Read("not a response of a typed service".into())),
     }
 }
@@ -317,7 +320,7 @@ where
 {
     fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {
         let command = command.strip_prefix(&[COMMAND_TAG]).unwrap_or_default();
-        encode_reply(read(command).map(|command| self.0.apply_at(index, command))).into()
+        encode_reply(decode(command).map(|command| self.0.apply_at(index, command))).into()
     }
 
     fn is_read(&self, body: &[u8]) -> bool {
@@ -326,7 +329,7 @@ where
 
     fn read(&self, applied: Index, query: &[u8]) -> Bytes {
         let query = query.strip_prefix(&[QUERY_TAG]).unwrap_or_default();
-        encode_reply(read(query).map(|query| self.0.read_at(applied, query))).into()
+        encode_reply(decode(query).map(|query| self.0.read_at(applied, query))).into()
     }
 
     fn checksum(&self) -> Option<Checksum> {
@@ -334,7 +337,7 @@ where
     }
 
     fn tick_in(&self, command: &[u8]) -> Option<Tick> {
-        let command = read(command.strip_prefix(&[COMMAND_TAG])?).ok()?;
+        let command = decode(command.strip_prefix(&[COMMAND_TAG])?).ok()?;
         self.0.tick_in(&command)
     }
 
@@ -347,7 +350,7 @@ where
     fn snapshot(&self) -> Frozen<T> {
         Frozen {
             state: Some(self.0.clone()),
-            check_decodes: |bytes| read::<T>(bytes).map(drop),
+            check_decodes: |bytes| decode::<T>(bytes).map(drop),
             bytes: Bytes::new(),
         }
     }
@@ -364,6 +367,7 @@ where
 }
 
 /// A snapshot of the state, which is encoded when its first chunk is read.
+#[doc(alias = "TypedSnapshot")]
 pub struct Frozen<T> {
     state: Option<T>,
     check_decodes: fn(&[u8]) -> Result<(), TypedError>,
@@ -418,9 +422,9 @@ impl<I: Iterator<Item = Bytes>> Read for ChunkReader<I> {
                 None => return Ok(0),
             }
         }
-        let count = buffer.len().min(self.chunk.len());
-        self.chunk.copy_to_slice(&mut buffer[..count]);
-        Ok(count)
+        let read_len = buffer.len().min(self.chunk.len());
+        self.chunk.copy_to_slice(&mut buffer[..read_len]);
+        Ok(read_len)
     }
 }
 
@@ -505,15 +509,15 @@ mod tests {
 
     #[test]
     fn command_with_an_unencodable_reply_is_not_reported_as_not_executed() {
-        struct Unwritable;
+        struct Unencodable;
 
-        impl Serialize for Unwritable {
+        impl Serialize for Unencodable {
             fn serialize<S: serde::Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
                 Err(serde::ser::Error::custom("no such date"))
             }
         }
 
-        impl<'de> serde::Deserialize<'de> for Unwritable {
+        impl<'de> serde::Deserialize<'de> for Unencodable {
             fn deserialize<D: serde::Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
                 Ok(Self)
             }
@@ -525,15 +529,15 @@ mod tests {
         impl Application for Count {
             type Command = u8;
             type Query = ();
-            type Reply = Unwritable;
+            type Reply = Unencodable;
 
-            fn apply(&mut self, increment: u8) -> Unwritable {
+            fn apply(&mut self, increment: u8) -> Unencodable {
                 self.0 += increment;
-                Unwritable
+                Unencodable
             }
 
-            fn read(&self, (): ()) -> Unwritable {
-                Unwritable
+            fn read(&self, (): ()) -> Unencodable {
+                Unencodable
             }
         }
 
@@ -551,9 +555,9 @@ mod tests {
     #[test]
     fn reply_from_a_later_version_still_shows_that_the_command_was_executed() {
         #[derive(Clone, serde::Serialize, serde::Deserialize)]
-        struct Later(Store);
+        struct NewerStore(Store);
 
-        impl Application for Later {
+        impl Application for NewerStore {
             type Command = (u8, String, Vec<u8>);
             type Query = ();
             type Reply = String;
@@ -568,7 +572,7 @@ mod tests {
             }
         }
 
-        let mut replica = Typed(Later(Store::default()));
+        let mut replica = Typed(NewerStore(Store::default()));
         let body = command::<Store>(&(7, "a".into(), vec![7])).unwrap();
         let response = replica.apply(Index(1), &body);
         assert_eq!(replica.0.0.words.len(), 1);
@@ -657,7 +661,7 @@ mod tests {
             Empty,
         }
         fn round_trip<T: Serialize + DeserializeOwned>(value: &T) -> T {
-            read(&encode_tagged(REPLY_TAG, value).unwrap()[1..]).unwrap()
+            decode(&encode_tagged(REPLY_TAG, value).unwrap()[1..]).unwrap()
         }
         assert_eq!(round_trip(&Some(None::<u8>)), None);
         assert_eq!(round_trip(&Some(())), None);
@@ -670,13 +674,13 @@ mod tests {
     #[test]
     fn a_field_that_was_added_later_may_be_missing() {
         #[derive(serde::Serialize)]
-        struct Before {
+        struct OlderStore {
             words: BTreeMap<(u8, String), Vec<u8>>,
         }
         let words = BTreeMap::from([((1, "a".into()), vec![2])]);
         let mut bytes = Vec::new();
         ciborium::into_writer(
-            &Before {
+            &OlderStore {
                 words: words.clone(),
             },
             &mut bytes,

@@ -116,6 +116,7 @@ impl Locks {
     }
 
     /// Reacquires the locks of a transaction that was prepared before a restart.
+    #[doc(alias = "reacquire")]
     pub fn hold(&mut self, transaction: Transaction, age: u64, accounts: Vec<u64>) {
         for account in &accounts {
             self.holders.insert(*account, transaction);
@@ -147,12 +148,14 @@ impl Locks {
 
     /// The number of locks held.
     #[must_use]
+    #[doc(alias = "held_count")]
     pub fn held(&self) -> usize {
         self.holders.len()
     }
 
     /// The number of waiting transactions.
     #[must_use]
+    #[doc(alias = "waiter_count")]
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }
@@ -335,9 +338,14 @@ mod tests {
             vec![hot_account],
             &mut verdicts,
         );
-        for n in (0..waiter_count).rev() {
+        for sequence in (0..waiter_count).rev() {
             // Each waiter holds a lock of its own, so that every rejection frees one.
-            locks.acquire(transaction_id(n), n, vec![n, hot_account], &mut verdicts);
+            locks.acquire(
+                transaction_id(sequence),
+                sequence,
+                vec![sequence, hot_account],
+                &mut verdicts,
+            );
         }
         locks.release(transaction_id(waiter_count), &mut verdicts);
         assert_eq!(verdicts.len() as u64, 1 + waiter_count);
@@ -354,14 +362,14 @@ mod tests {
         ) {
             for policy in [LockPolicy::NoWait, LockPolicy::WaitDie, LockPolicy::WoundWait] {
                 let mut nodes = [Locks::new(policy), Locks::new(policy)];
-                let (mut verdicts, mut granted_once) = (vec![], BTreeSet::new());
-                for &request in &arrivals {
-                    let age = request as u64 / 2;
-                    nodes[request % 2].acquire(transaction_id(age), age, accounts[request].clone(), &mut verdicts);
+                let (mut verdicts, mut granted_on_one_node) = (vec![], BTreeSet::new());
+                for &request_index in &arrivals {
+                    let age = request_index as u64 / 2;
+                    nodes[request_index % 2].acquire(transaction_id(age), age, accounts[request_index].clone(), &mut verdicts);
                 }
                 while let Some(verdict) = verdicts.pop() {
                     let ended_transaction = match verdict {
-                        Verdict::Granted(granted) if granted_once.insert(granted) => continue,
+                        Verdict::Granted(transaction) if granted_on_one_node.insert(transaction) => continue,
                         Verdict::Granted(ended_transaction) | Verdict::Refused(ended_transaction) | Verdict::Wounded(ended_transaction) => ended_transaction,
                     };
                     for node in &mut nodes {
@@ -382,11 +390,11 @@ mod tests {
             LockPolicy::WoundWait,
         ] {
             let (mut locks, mut verdicts) = table(policy);
-            for n in 0..50u64 {
+            for sequence in 0..50u64 {
                 locks.acquire(
-                    transaction_id(n),
-                    n * 7 % 50,
-                    vec![n % 5, n % 3, n % 7],
+                    transaction_id(sequence),
+                    sequence * 7 % 50,
+                    vec![sequence % 5, sequence % 3, sequence % 7],
                     &mut verdicts,
                 );
                 while let Some(verdict) = verdicts.pop() {
@@ -397,8 +405,8 @@ mod tests {
                     }
                 }
             }
-            for n in 0..50 {
-                locks.release(transaction_id(n), &mut verdicts);
+            for sequence in 0..50 {
+                locks.release(transaction_id(sequence), &mut verdicts);
             }
             assert_eq!((locks.held(), locks.waiting()), (0, 0), "{policy:?}");
         }

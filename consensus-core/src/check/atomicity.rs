@@ -14,12 +14,13 @@ use alloc::{collections::BTreeMap, string::String};
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Outcomes {
     first_reports: BTreeMap<Transaction, (NodeId, Outcome)>,
-    by_node: BTreeMap<(Transaction, NodeId), Outcome>,
+    outcomes_by_node: BTreeMap<(Transaction, NodeId), Outcome>,
 }
 
 /// A violation: a transaction has two outcomes, or money was created or lost.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
+#[doc(alias = "AtomicityViolation")]
 pub enum Broken {
     /// AC1: two nodes reached different outcomes for one transaction.
     #[error("transaction {transaction}: {first:?} at node {at}, {then:?} at node {and}")]
@@ -51,6 +52,7 @@ pub enum Broken {
     #[error("{found} in accounts and {in_doubt} in doubt are not the {endowed} there were; {note}")]
     Total {
         /// The initial total.
+        #[doc(alias = "initial_total")]
         endowed: i128,
         /// The sum of all accounts.
         found: i128,
@@ -73,7 +75,10 @@ impl Outcomes {
         transaction: Transaction,
         outcome: Outcome,
     ) -> Result<(), Broken> {
-        let node_outcome = *self.by_node.entry((transaction, node)).or_insert(outcome);
+        let node_outcome = *self
+            .outcomes_by_node
+            .entry((transaction, node))
+            .or_insert(outcome);
         if node_outcome != outcome {
             return Err(Broken::Stability {
                 transaction,
@@ -116,18 +121,19 @@ impl Outcomes {
 
 /// Checks that transfers neither created nor lost money.
 ///
-/// `initial_total` is the expected total, including any deposits and withdrawals. `accounts` yields
+/// `initial_total` is the expected total, including any deposits and withdrawals. `balances` yields
 /// the committed balance of every account. `in_doubt` yields debits minus credits for every
 /// transfer that is applied on some of its participants but not yet on all.
 ///
 /// # Errors
 /// [`Broken::Total`] if the totals differ.
+#[doc(alias = "check_conservation")]
 pub fn conserved(
     initial_total: i128,
-    accounts: impl IntoIterator<Item = i128>,
+    balances: impl IntoIterator<Item = i128>,
     in_doubt: impl IntoIterator<Item = i128>,
 ) -> Result<(), Broken> {
-    let total: i128 = accounts.into_iter().sum();
+    let total: i128 = balances.into_iter().sum();
     let in_doubt: i128 = in_doubt.into_iter().sum();
     let difference = total + in_doubt - initial_total;
     if difference == 0 {

@@ -94,8 +94,8 @@ impl Graph<'_> {
         let mut points: Vec<(Time, usize)> = Vec::with_capacity(responses.len());
         for (returned_at, entry_index) in responses {
             let point = self.add_point();
-            if let Some((_, last)) = points.last() {
-                self.add_edge(*last, point, Edge::Time);
+            if let Some((_, previous_point)) = points.last() {
+                self.add_edge(*previous_point, point, Edge::Time);
             }
             self.add_edge(entry_index, point, Edge::Time);
             points.push((returned_at, point));
@@ -103,7 +103,10 @@ impl Graph<'_> {
         for entry_index in 0..self.entries.len() {
             let invoked = self.entries[entry_index].invoked;
             let returned_count = points.partition_point(|(returned_at, _)| *returned_at < invoked);
-            if let Some((_, point)) = returned_count.checked_sub(1).map(|last| points[last]) {
+            if let Some((_, point)) = returned_count
+                .checked_sub(1)
+                .map(|last_index| points[last_index])
+            {
                 self.add_edge(point, entry_index, Edge::Time);
             }
         }
@@ -155,11 +158,11 @@ impl Graph<'_> {
         let mut text = String::from("no order explains: ");
         for (point, edge) in cycle {
             if let Some(entry) = self.entries.get(*point) {
-                let returned_text = entry.returned;
-                let returned_text = returned_text
+                let returned = entry.returned;
+                let returned_text = returned
                     .map_or_else(|| "unknown".into(), |returned_at| returned_at.to_string());
-                let span = format!("{} [{}, {returned_text}]", entry.element, entry.invoked);
-                text.push_str(&span);
+                let entry_text = format!("{} [{}, {returned_text}]", entry.element, entry.invoked);
+                text.push_str(&entry_text);
                 text.push_str(&match edge {
                     Edge::Key(key) => format!(" before (key {key}) "),
                     Edge::Time => " before (time) ".into(),
@@ -243,8 +246,8 @@ pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
         for pair in writers.windows(2) {
             graph.add_edge(pair[0], pair[1], Edge::Key(*key));
         }
-        if let Some(last) = writers.last() {
-            graph.add_edge(*last, after_readers, Edge::Key(*key));
+        if let Some(last_writer) = writers.last() {
+            graph.add_edge(*last_writer, after_readers, Edge::Key(*key));
         }
         let before_unread_appends = graph.add_point();
         graph.add_edge(after_readers, before_unread_appends, Edge::Key(*key));
@@ -274,11 +277,15 @@ pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
                     entry.element
                 )));
             }
-            if let Some(last) = list.len().checked_sub(1) {
-                graph.add_edge(prefix_points.writers[last], entry_index, Edge::Key(*key));
+            if let Some(last_index) = list.len().checked_sub(1) {
+                graph.add_edge(
+                    prefix_points.writers[last_index],
+                    entry_index,
+                    Edge::Key(*key),
+                );
             }
             match prefix_points.writers.get(list.len()) {
-                Some(next) => graph.add_edge(entry_index, *next, Edge::Key(*key)),
+                Some(next_writer) => graph.add_edge(entry_index, *next_writer, Edge::Key(*key)),
                 None if entry.appended.contains(key)
                     && !prefix_points.seen_writers.contains(&entry_index) =>
                 {
@@ -310,9 +317,9 @@ pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
                 Edge::Key(*key),
             );
             // Each of two such transactions would have to be the first to append.
-            if let Some(other) = prefix_points.reading_appender.replace(entry_index) {
-                graph.add_edge(entry_index, other, Edge::Key(*key));
-                graph.add_edge(other, entry_index, Edge::Key(*key));
+            if let Some(other_appender) = prefix_points.reading_appender.replace(entry_index) {
+                graph.add_edge(entry_index, other_appender, Edge::Key(*key));
+                graph.add_edge(other_appender, entry_index, Edge::Key(*key));
             }
         }
     }
@@ -364,8 +371,8 @@ mod tests {
         let writer = entry(3, (1, 9), &[1], &[]);
         assert_eq!(check(&[read_then_append.clone(), reader, writer]), Ok(3));
         // Only one of them can have found the list empty.
-        let other = entry(4, (1, 9), &[1], &[(1, &[])]);
-        assert!(check(&[read_then_append.clone(), other]).is_err());
+        let second_read_then_append = entry(4, (1, 9), &[1], &[(1, &[])]);
+        assert!(check(&[read_then_append.clone(), second_read_then_append]).is_err());
         // No later transaction can find it empty.
         assert!(check(&[read_then_append, entry(5, (10, 11), &[], &[(1, &[])])]).is_err());
     }

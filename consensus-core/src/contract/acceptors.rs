@@ -6,9 +6,9 @@ use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
 /// A register protocol whose stopped nodes can seed a new cluster.
 pub trait RegisterRecovery: Protocol {
-    /// How many of the `members` hold every chosen value between them, given the cluster's
+    /// How many of `member_count` nodes hold every chosen value between them, given the cluster's
     /// [settings](crate::Algorithm::cluster_settings). `None` if these do not determine it.
-    fn recovery_quorum(members: usize, settings: &BTreeMap<String, String>) -> Option<usize>;
+    fn recovery_quorum(member_count: usize, settings: &BTreeMap<String, String>) -> Option<usize>;
 
     /// One record for each key, with the newest value on any of `nodes`. The values are chosen in a
     /// new cluster whose members all start from these records.

@@ -21,10 +21,12 @@ pub struct History {
     pub runs: Vec<Run>,
     /// The epoch in which the last entry was accepted. Of two nodes in one group, the node with the
     /// higher epoch has the more up-to-date log. If the epochs are equal, the longer log wins.
+    #[doc(alias = "accepted_epoch")]
     pub accepted: Epoch,
     /// The highest epoch that the node has seen. The next epoch must be higher.
     pub epoch: Epoch,
     /// Highest index known to be committed. Later entries may or may not be committed.
+    #[doc(alias = "commit_index")]
     pub committed: Index,
 }
 
@@ -41,19 +43,22 @@ impl History {
         }
     }
 
-    /// Appends the entries of `run` that come after the last entry. Returns `false`, and appends
+    /// Appends the `entries` that come after the last entry. Returns `false`, and appends
     /// nothing, if that would leave a gap.
-    pub fn follow_with(&mut self, run: &Run) -> bool {
+    #[doc(alias = "append")]
+    pub fn follow_with(&mut self, entries: &Run) -> bool {
         let next_index = self.last().next();
-        if run.first() > next_index {
+        if entries.first() > next_index {
             return false;
         }
-        self.runs.extend(run.cut(next_index..run.last().next()));
+        self.runs
+            .extend(entries.cut(next_index..entries.last().next()));
         true
     }
 
     /// The index of the last entry, or zero if there is none.
     #[must_use]
+    #[doc(alias = "last_index")]
     pub fn last(&self) -> Index {
         let snapshot_index = self.snapshot.as_ref().map_or(Index::ZERO, |m| m.index);
         self.runs.last().map_or(snapshot_index, Run::last)
@@ -68,17 +73,17 @@ impl History {
             manifest.members = members.clone();
             manifest.coming.clear();
         }
-        for run in &mut self.runs {
-            if run.kind() == EntryKind::Membership {
+        for entries in &mut self.runs {
+            if entries.kind() == EntryKind::Membership {
                 let run_position = Place {
-                    first: run.first(),
-                    epoch: run.epoch(),
-                    previous: run.previous(),
+                    first: entries.first(),
+                    epoch: entries.epoch(),
+                    previous: entries.previous(),
                     kind: EntryKind::Noop,
                 };
                 let mut noop_entries = crate::log::Commands::default();
-                run.iter().for_each(|_| noop_entries.push(b""));
-                *run = noop_entries.place(run_position);
+                entries.iter().for_each(|_| noop_entries.push(b""));
+                *entries = noop_entries.place(run_position);
             }
         }
         self

@@ -20,6 +20,7 @@ impl Membership {
     /// # Errors
     /// [`Reason::Impossible`] if a change is invalid, or would leave no voter or more than
     /// [`Members::MAX`]; [`Reason::TooFarBehind`] for a learner that has not caught up.
+    #[doc(alias = "with_changes")]
     pub fn changed(
         &self,
         changes: &[MemberChange],
@@ -150,6 +151,7 @@ impl Manifest {
     /// The newest membership decided up to the snapshot's last entry, even if it is not in effect
     /// yet. The index is that of its entry if known, and otherwise the snapshot's.
     #[must_use]
+    #[doc(alias = "newest_membership")]
     pub fn newest(&self) -> (Index, &Membership) {
         let newest_pending = self.coming.last();
         newest_pending.map_or((self.index, &self.members), |(entry_index, members)| {

@@ -95,8 +95,9 @@ fn single_runs_that_differ_within_noise_share_a_rank() {
 
 #[test]
 fn five_repetitions_show_a_small_difference_unless_the_rounds_disagree() {
-    let pair_ranks =
-        |a: &[f64], b: &[f64]| ranks(repeated_runs("paxos", a).chain(repeated_runs("raft", b)));
+    let pair_ranks = |paxos_ops: &[f64], raft_ops: &[f64]| {
+        ranks(repeated_runs("paxos", paxos_ops).chain(repeated_runs("raft", raft_ops)))
+    };
     let faster = [104.0, 105.0, 106.0, 107.0, 108.0];
     let slower = [99.0, 100.0, 101.0, 102.0, 103.0];
     assert_eq!(pair_ranks(&slower, &faster), [Some(2), Some(1)]);
@@ -172,10 +173,11 @@ fn equal_algorithms_are_rarely_ranked_apart() {
 fn interval_shows_its_run_count_and_is_a_plain_range_for_few_runs() {
     let ops = [9.0, 10.0, 11.0, 10.0, 10.0, 10.0, 10.0];
     let (range, interval) = ("the range of the runs", "the 95 % interval of the median");
-    for (runs, expected_phrase, absent_phrase) in [(3, range, interval), (7, interval, range)] {
-        let report = report_of(repeated_runs("raft", &ops[..runs]));
+    for (run_count, expected_phrase, absent_phrase) in [(3, range, interval), (7, interval, range)]
+    {
+        let report = report_of(repeated_runs("raft", &ops[..run_count]));
         for text in [report.to_text(), report.plain_html()] {
-            assert!(text.contains(&format!("], {runs} runs")), "{text}");
+            assert!(text.contains(&format!("], {run_count} runs")), "{text}");
             assert!(
                 text.contains(expected_phrase) && !text.contains(absent_phrase),
                 "{text}"
@@ -258,11 +260,11 @@ fn read_p99_needs_enough_reads() {
             ..run.latency_us
         });
         run.writes_us = Some(run.latency_us);
-        let other = Run {
+        let multipaxos_run = Run {
             algorithm: "multipaxos".into(),
             ..run.clone()
         };
-        let page = report_of([run, other].into_iter()).plain_html();
+        let page = report_of([run, multipaxos_run].into_iter()).plain_html();
         page.contains(&micros(777_000.0))
     };
     assert!(shows_read_p99(0.25));

@@ -167,13 +167,13 @@ pub(super) fn sites(groups: &[RunGroup<'_>]) -> Option<Markup> {
     let max_median = medians.fold(0.0, f64::max);
     for (group, row) in &rows {
         let run = group.first();
-        let cell = |column: &sites::Column| {
+        let render_cell = |column: &sites::Column| {
             html! {
                 (micros(column.value(row)))
                 @if is_median(&column) { (bar(run, column.value(row) / max_median)) }
             }
         };
-        let cells: Vec<_> = columns.iter().map(cell).collect();
+        let cells: Vec<_> = columns.iter().map(render_cell).collect();
         let name = crate::report::labels::distinct_title(groups, run);
         grid.set_heading(&format!("Clients in {}", conditions::printable(&row.name)));
         grid.add_row(&row_label(run, &name), group.is_valid(), &cells);

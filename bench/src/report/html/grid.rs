@@ -4,14 +4,14 @@ use crate::report::{chart::Style, model::Run};
 use maud::{Markup, html};
 
 /// A table with more columns than this gets a smaller font.
-const MAX_WIDE_COLUMNS: usize = 12;
+const MAX_FULL_FONT_COLUMNS: usize = 12;
 
 /// A table of figures. The first column names the row.
 pub(super) struct Grid {
     name: &'static str,
     columns: Vec<String>,
     /// How many columns after the first contain text.
-    text_columns: usize,
+    text_column_count: usize,
     /// Groups of rows, each under an optional heading.
     bodies: Vec<(String, Vec<Markup>)>,
 }
@@ -20,34 +20,38 @@ impl Grid {
     pub(super) fn new(
         name: &'static str,
         columns: impl IntoIterator<Item = impl Into<String>>,
-        text_columns: usize,
+        text_column_count: usize,
     ) -> Self {
         Self {
             name,
             columns: columns.into_iter().map(Into::into).collect(),
-            text_columns,
+            text_column_count,
             bodies: Vec::new(),
         }
     }
 
     /// Puts the following rows under a heading, unless they are already.
     pub(super) fn set_heading(&mut self, heading: &str) {
-        if self.bodies.last().is_none_or(|(last, _)| last != heading) {
+        if self
+            .bodies
+            .last()
+            .is_none_or(|(last_heading, _)| last_heading != heading)
+        {
             self.bodies.push((heading.to_owned(), Vec::new()));
         }
     }
 
     /// Adds a row. With fewer cells than columns, the last cell spans the rest.
     pub(super) fn add_row(&mut self, name: &Markup, is_valid: bool, cells: &[Markup]) {
-        let missing_cells = self.columns.len() - 1 - cells.len();
+        let missing_cell_count = self.columns.len() - 1 - cells.len();
         let row = html! {
             tr class=[(!is_valid).then_some("invalid")] {
                 th scope="row" { (name) }
                 @for (column_index, (cell, column)) in cells.iter().zip(&self.columns[1..]).enumerate() {
-                    @if missing_cells > 0 && column_index + 1 == cells.len() {
-                        td.text colspan=(missing_cells + 1) { (cell) }
+                    @if missing_cell_count > 0 && column_index + 1 == cells.len() {
+                        td.text colspan=(missing_cell_count + 1) { (cell) }
                     } @else {
-                        td class=[(column_index < self.text_columns).then_some("text")] data-label=(column) { (cell) }
+                        td class=[(column_index < self.text_column_count).then_some("text")] data-label=(column) { (cell) }
                     }
                 }
             }
@@ -64,9 +68,9 @@ impl Grid {
 
     pub(super) fn finish(&self) -> Markup {
         html! {
-            table class=(if self.columns.len() > MAX_WIDE_COLUMNS { "figures dense" } else { "figures" }) aria-label=(self.name) {
+            table class=(if self.columns.len() > MAX_FULL_FONT_COLUMNS { "figures dense" } else { "figures" }) aria-label=(self.name) {
                 thead { tr { @for (column_index, column) in self.columns.iter().enumerate() {
-                    th class=[(column_index <= self.text_columns).then_some("text")] scope="col" { (column) }
+                    th class=[(column_index <= self.text_column_count).then_some("text")] scope="col" { (column) }
                 } } }
                 @for (heading, rows) in &self.bodies { tbody {
                     @if !heading.is_empty() {

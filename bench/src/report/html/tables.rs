@@ -37,7 +37,7 @@ fn table_per_group<const N: usize>(
     groups: &[RunGroup<'_>],
     name: &'static str,
     columns: [&str; N],
-    cells: impl Fn(&RunGroup<'_>) -> [String; N],
+    format_cells: impl Fn(&RunGroup<'_>) -> [String; N],
 ) -> Markup {
     let mut grid = Grid::new(name, ["algorithm"].into_iter().chain(columns), 0);
     for group in sorted(groups).into_iter().filter(|group| group.is_safe()) {
@@ -46,7 +46,7 @@ fn table_per_group<const N: usize>(
         grid.add_row(
             &row_label(run, &run.title()),
             group.is_valid(),
-            &cells(group).map(text_cell),
+            &format_cells(group).map(text_cell),
         );
     }
     grid.finish()
@@ -55,8 +55,8 @@ fn table_per_group<const N: usize>(
 fn percentiles(groups: &[RunGroup<'_>]) -> Markup {
     let columns = ["p50", "p90", "p99", "p99.9", "max", "service p50"];
     let table = table_per_group(groups, "Latency of all operations", columns, |group| {
-        let format_percentile = |share, select: fn(&Latency) -> u64| {
-            group.percentile(share, |run| Some(run.latency_us), select)
+        let format_percentile = |quantile, select: fn(&Latency) -> u64| {
+            group.percentile(quantile, |run| Some(run.latency_us), select)
         };
         [
             format_percentile(0.5, |latency| latency.p50),
@@ -144,7 +144,7 @@ fn faults(groups: &[RunGroup<'_>]) -> Option<Markup> {
         "resolution",
     ];
     let mut grid = Grid::new("Faults", columns, 1);
-    let ms = |ms: Option<f64>| ms.map_or_else(|| "–".to_owned(), |ms| format!("{ms:.0} ms"));
+    let format_ms = |ms: Option<f64>| ms.map_or_else(|| "–".to_owned(), |ms| format!("{ms:.0} ms"));
     for run in sorted(groups).into_iter().flat_map(|group| &group.runs) {
         for fault in &run.faults {
             let measured_fault = Some(fault).filter(|_| run.has_figures() && run.is_safe());
@@ -153,14 +153,14 @@ fn faults(groups: &[RunGroup<'_>]) -> Option<Markup> {
                 summary::describe_fault(fault),
                 run.repetition.to_string(),
                 summary::format_outage(run, fault, outage_ms),
-                ms(measured_fault.and_then(|fault| fault.served_ms)),
+                format_ms(measured_fault.and_then(|fault| fault.served_ms)),
             ];
             let phases = measured_fault
                 .and_then(summary::recovery_phases)
                 .unwrap_or([("", None); 4]);
-            cells.extend(phases.map(|(_, phase)| ms(phase)));
-            cells.push(ms(
-                measured_fault.and_then(|fault| Some(fault.recovery?.resolution_ms))
+            cells.extend(phases.map(|(_, phase)| format_ms(phase)));
+            cells.push(format_ms(
+                measured_fault.and_then(|fault| Some(fault.recovery?.resolution_ms)),
             ));
             let cells: Vec<_> = cells.into_iter().map(text_cell).collect();
             grid.add_row(
@@ -193,7 +193,7 @@ fn faults(groups: &[RunGroup<'_>]) -> Option<Markup> {
 
 /// Results of the searches, the highest rate first.
 pub(super) fn searches(results: &[SearchResult<'_>]) -> Part {
-    let Some(first) = results.first() else {
+    let Some(first_result) = results.first() else {
         return part("", None);
     };
     let columns = [
@@ -233,9 +233,9 @@ pub(super) fn searches(results: &[SearchResult<'_>]) -> Part {
             } } }
         }
     };
-    let bound = micros(first.bound_us as f64);
+    let p99_bound = micros(first_result.bound_us as f64);
     part(
-        &format!("Highest rate with the 99th percentile within {bound}"),
+        &format!("Highest rate with the 99th percentile within {p99_bound}"),
         content,
     )
 }

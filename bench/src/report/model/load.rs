@@ -65,14 +65,17 @@ impl Load {
         let json_loads =
             [self, other].map(|load| serde_json::to_value(load).expect("names are strings"));
         let objects = json_loads.iter().filter_map(serde_json::Value::as_object);
-        let names: BTreeSet<_> = objects.flat_map(serde_json::Map::keys).collect();
-        let describe = |name: &String| {
+        let field_names: BTreeSet<_> = objects.flat_map(serde_json::Map::keys).collect();
+        let describe_difference = |name: &String| {
             let [ours, theirs] = json_loads.each_ref().map(|load| {
                 load.get(name)
                     .map_or_else(|| "default".to_owned(), ToString::to_string)
             });
             (ours != theirs).then(|| format!("load {name} {ours} and {theirs}"))
         };
-        names.into_iter().filter_map(describe).collect()
+        field_names
+            .into_iter()
+            .filter_map(describe_difference)
+            .collect()
     }
 }

@@ -185,16 +185,16 @@ mod tests {
     #[test]
     fn a_report_of_the_first_release_reads_the_same() {
         let zero_stages_json = serde_json::to_string(&Stages::default()).unwrap();
-        let old = SAMPLE
+        let old_json = SAMPLE
             .replace(
                 "\"stages_us\": null",
                 &format!("\"stages_us\": {zero_stages_json}"),
             )
             .replace("\"rss_bytes_max\": null", "\"rss_bytes_max\": 0");
-        assert_ne!(old, SAMPLE);
-        let [old, new] =
-            [old.as_str(), SAMPLE].map(|text| serde_json::from_str::<Report>(text).unwrap());
-        assert_eq!(old, new);
+        assert_ne!(old_json, SAMPLE);
+        let [old_report, new_report] =
+            [old_json.as_str(), SAMPLE].map(|text| serde_json::from_str::<Report>(text).unwrap());
+        assert_eq!(old_report, new_report);
     }
 
     #[test]

@@ -39,6 +39,7 @@ pub struct Run {
     pub link: Option<String>,
     /// The load as a percentage of the rate that a search found; null without a search.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(alias = "percent_of_searched_rate")]
     pub share: Option<u32>,
     /// Seed of workload and emulated faults.
     pub seed: u64,
@@ -162,6 +163,7 @@ pub struct Run {
     /// In a [joined](super::Report::join) report, the number of this run's report if its conditions
     /// differ from those of the first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(alias = "report_number")]
     pub origin: Option<u32>,
 }
 
@@ -269,7 +271,7 @@ impl Run {
         };
         match self.origin {
             None => title,
-            Some(number) => format!("{title}, report {number}"),
+            Some(report_number) => format!("{title}, report {report_number}"),
         }
     }
 }

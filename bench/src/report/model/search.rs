@@ -49,6 +49,7 @@ pub struct SearchStep {
     #[serde(with = "missing")]
     pub p99_us: u64,
     /// Whether the run was valid and stayed within the bound.
+    #[doc(alias = "is_sustained")]
     pub held: bool,
     /// How the step failed. None if it held.
     #[serde(default, skip_serializing_if = "Option::is_none")]

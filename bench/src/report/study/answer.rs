@@ -71,8 +71,8 @@ struct Results<'g, 'a> {
     axis: Setting,
     /// The values of the setting, ascending. A question without a sweep has one.
     values: Vec<f64>,
-    lowest: f64,
-    highest: f64,
+    lowest_value: f64,
+    highest_value: f64,
 }
 
 impl<'g, 'a> Results<'g, 'a> {
@@ -93,19 +93,19 @@ impl<'g, 'a> Results<'g, 'a> {
         }
         values.sort_by(f64::total_cmp);
         values.dedup();
-        let [lowest, highest] =
+        let [lowest_value, highest_value] =
             [values.first(), values.last()].map(|value| value.map_or(f64::NAN, |v| *v));
         Self {
             rows,
             axis,
             values,
-            lowest,
-            highest,
+            lowest_value,
+            highest_value,
         }
     }
 
     fn throughput(&self) -> Draft {
-        let subject = format!("Writes/s with {}", phrase(self.axis, self.highest));
+        let subject = format!("Writes/s with {}", phrase(self.axis, self.highest_value));
         (
             vec![self.ranking_sentence(&subject, Measure::Goodput, self.representatives())],
             self.goodput_columns(),
@@ -124,7 +124,7 @@ impl<'g, 'a> Results<'g, 'a> {
     }
 
     fn contention(&self, timeout_ms: u64) -> Draft {
-        let subject = format!("Writes/s with {}", phrase(self.axis, self.highest));
+        let subject = format!("Writes/s with {}", phrase(self.axis, self.highest_value));
         let livelocked_runs = self.rows_with(|group| is_usable(group) && group.livelocks() > 0);
         let lacks_backoff = |run: &&Run| {
             run.options
@@ -141,14 +141,14 @@ impl<'g, 'a> Results<'g, 'a> {
             false => self.list_sentence(&livelock_subject, &livelocked_runs),
         };
         let mut columns = self.goodput_columns();
-        columns.retain(|(_, _, value)| [self.lowest, self.highest].contains(value));
+        columns.retain(|(_, _, value)| [self.lowest_value, self.highest_value].contains(value));
         columns.extend(self.columns_at_highest(&[
             (
-                &format!("retries per write with {}", self.highest),
+                &format!("retries per write with {}", self.highest_value),
                 Measure::Retries,
             ),
             (
-                &format!("fairness with {}", self.highest),
+                &format!("fairness with {}", self.highest_value),
                 Measure::Fairness,
             ),
         ]));
@@ -225,20 +225,21 @@ impl<'g, 'a> Results<'g, 'a> {
     }
 
     fn cluster_size(&self, host_count: usize) -> Draft {
-        let share = |row: &Vec<&'g RunGroup<'a>>| {
+        let describe_share = |row: &Vec<&'g RunGroup<'a>>| {
             let goodput = |nodes| Measure::Goodput.median_of(self.group_at(row, nodes)?);
-            let share = goodput(self.highest)? / goodput(self.lowest).filter(|rate| *rate > 0.0)?;
+            let share = goodput(self.highest_value)?
+                / goodput(self.lowest_value).filter(|rate| *rate > 0.0)?;
             Some(format!(
                 "{} {}",
                 self.short_name(row[0].first()),
                 percent(share)
             ))
         };
-        let shares: Vec<_> = self.rows.iter().filter_map(share).collect();
+        let shares: Vec<_> = self.rows.iter().filter_map(describe_share).collect();
         let sentence = format!(
             "Throughput of {} relative to {}, on {} (not ranked): {}.",
-            phrase(self.axis, self.highest),
-            self.lowest,
+            phrase(self.axis, self.highest_value),
+            self.lowest_value,
             count_with_noun(host_count.max(1) as f64, "machine"),
             shares.join(", ")
         );
@@ -276,17 +277,19 @@ impl<'g, 'a> Results<'g, 'a> {
         let mut ranked_groups: Vec<_> = groups
             .filter_map(|group| Some((group, measure.median_of(group)?)))
             .collect();
-        ranked_groups.sort_by(|(a, x), (b, y)| {
+        ranked_groups.sort_by(|(a, a_median), (b, b_median)| {
             a.family
                 .cmp(&b.family)
-                .then((sign * x).total_cmp(&(sign * y)))
+                .then((sign * a_median).total_cmp(&(sign * b_median)))
         });
-        let (mut text, mut previous) = (subject.to_owned(), None::<&RunGroup<'_>>);
+        let (mut text, mut previous_group) = (subject.to_owned(), None::<&RunGroup<'_>>);
         for (group, value) in ranked_groups {
-            text.push_str(match previous.replace(group) {
+            text.push_str(match previous_group.replace(group) {
                 None => ": ",
-                Some(previous) if previous.family != group.family => "; ",
-                Some(previous) if measure.is_better(previous, group) => better_separator,
+                Some(previous_group) if previous_group.family != group.family => "; ",
+                Some(previous_group) if measure.is_better(previous_group, group) => {
+                    better_separator
+                }
                 Some(_) => " ≈ ",
             });
             text.push_str(&format!(
@@ -295,7 +298,7 @@ impl<'g, 'a> Results<'g, 'a> {
                 measure.format_value(value)
             ));
         }
-        previous.map(|_| text + ".")
+        previous_group.map(|_| text + ".")
     }
 
     fn list_sentence(&self, subject: &str, runs: &[&Run]) -> Option<String> {
@@ -306,8 +309,8 @@ impl<'g, 'a> Results<'g, 'a> {
     /// The name of a row without the options that only prepare its algorithm for the study.
     fn short_name(&self, run: &Run) -> String {
         let is_common = |option: &String| {
-            let mut others = self.rows.iter().map(|row| row[0].first());
-            others.all(|other| {
+            let mut row_runs = self.rows.iter().map(|row| row[0].first());
+            row_runs.all(|other| {
                 other.algorithm != run.algorithm
                     || other.options.get(option) == run.options.get(option)
             })
@@ -340,7 +343,7 @@ impl<'g, 'a> Results<'g, 'a> {
     fn groups_at_highest(&self) -> impl Iterator<Item = &'g RunGroup<'a>> {
         self.rows
             .iter()
-            .filter_map(|row| self.group_at(row, self.highest))
+            .filter_map(|row| self.group_at(row, self.highest_value))
     }
 
     /// The first variant of each algorithm, or all variants if there is only one algorithm.
@@ -374,41 +377,43 @@ impl<'g, 'a> Results<'g, 'a> {
     fn columns_at_highest(&self, columns: &[(&str, Measure)]) -> Vec<ColumnSpec> {
         columns
             .iter()
-            .map(|(title, measure)| ((*title).to_owned(), *measure, self.highest))
+            .map(|(title, measure)| ((*title).to_owned(), *measure, self.highest_value))
             .collect()
     }
 
     fn columns(&self, specs: &[ColumnSpec]) -> Vec<Column> {
         // Columns with the same unit share the scale of their bars. All other figures are times.
-        let unit = |measure| {
+        let unit_key = |measure| {
             [Measure::Goodput, Measure::Retries, Measure::Fairness]
                 .map(|candidate| candidate == measure)
         };
-        let column = |(title, measure, axis_value): &ColumnSpec| {
-            let same_unit = specs.iter().filter(|spec| unit(spec.1) == unit(*measure));
-            let values = same_unit.flat_map(|(_, measure, axis_value)| {
+        let build_column = |(title, measure, axis_value): &ColumnSpec| {
+            let same_unit_specs = specs
+                .iter()
+                .filter(|spec| unit_key(spec.1) == unit_key(*measure));
+            let values = same_unit_specs.flat_map(|(_, measure, axis_value)| {
                 self.rows
                     .iter()
                     .filter_map(|row| measure.median_of(self.group_at(row, *axis_value)?))
             });
-            let scale = values
+            let full_bar_value = values
                 .filter(|value| value.is_finite())
                 .fold(f64::MIN_POSITIVE, f64::max);
             let cells = self
                 .rows
                 .iter()
-                .map(|row| Cell::new(self.group_at(row, *axis_value), *measure, scale));
+                .map(|row| Cell::new(self.group_at(row, *axis_value), *measure, full_bar_value));
             Column {
                 title: title.clone(),
                 cells: cells.collect(),
             }
         };
-        specs.iter().map(column).collect()
+        specs.iter().map(build_column).collect()
     }
 }
 
 impl Cell {
-    fn new(group: Option<&RunGroup<'_>>, measure: Measure, scale: f64) -> Self {
+    fn new(group: Option<&RunGroup<'_>>, measure: Measure, full_bar_value: f64) -> Self {
         let value = group.and_then(|group| measure.median_of(group));
         let text = match (group, value) {
             (Some(group), None) if !is_usable(group) => "invalid".to_owned(),
@@ -418,7 +423,7 @@ impl Cell {
             }
             (_, Some(value)) => measure.format_value(value),
         };
-        let bar_length = value.map_or(f64::NAN, |value| (value / scale).min(1.0));
+        let bar_length = value.map_or(f64::NAN, |value| (value / full_bar_value).min(1.0));
         Self { text, bar_length }
     }
 }

@@ -85,17 +85,20 @@ impl Measure {
         median(&samples).filter(|_| is_usable(group))
     }
 
-    /// Whether `a` is better than `b` by more than the noise explains.
-    pub(super) fn is_better(self, a: &RunGroup<'_>, b: &RunGroup<'_>) -> bool {
+    /// Whether `candidate` is better than `rival` by more than the noise explains.
+    pub(super) fn is_better(self, candidate: &RunGroup<'_>, rival: &RunGroup<'_>) -> bool {
         let median_of = |run: &Run| median(&self.samples(run)).unwrap_or(f64::NAN);
         match self {
-            Self::Goodput if a.runs.len() == 1 => {
-                a.is_ahead_of(b) && b.is_lower_than(a, median_of, SHORT_RUN_SCATTER)
+            Self::Goodput if candidate.runs.len() == 1 => {
+                candidate.is_ahead_of(rival)
+                    && rival.is_lower_than(candidate, median_of, SHORT_RUN_SCATTER)
             }
-            Self::Goodput => a.is_ahead_of(b),
-            Self::WriteOutage | Self::InDoubt => a.is_lower_than(b, median_of, OUTAGE_SCATTER),
+            Self::Goodput => candidate.is_ahead_of(rival),
+            Self::WriteOutage | Self::InDoubt => {
+                candidate.is_lower_than(rival, median_of, OUTAGE_SCATTER)
+            }
             // In a closed loop, latency scatters as throughput does.
-            _ => a.is_lower_than(b, median_of, THROUGHPUT_SCATTER),
+            _ => candidate.is_lower_than(rival, median_of, THROUGHPUT_SCATTER),
         }
     }
 

@@ -9,7 +9,7 @@ fn latency(p50: u64) -> Option<Latency> {
 }
 
 /// A valid run of a variant with at most one option.
-fn run(variant: &str, change: impl FnOnce(&mut Run)) -> Run {
+fn run(variant: &str, customize: impl FnOnce(&mut Run)) -> Run {
     let (algorithm, option) = variant.split_once(':').unwrap_or((variant, ""));
     let option = option
         .split_once('=')
@@ -25,7 +25,7 @@ fn run(variant: &str, change: impl FnOnce(&mut Run)) -> Run {
         ..Run::default()
     };
     run.verdict.valid = true;
-    change(&mut run);
+    customize(&mut run);
     run
 }
 
@@ -84,13 +84,17 @@ fn every_output_opens_with_the_answer_and_names_invalid_runs() {
     let json: serde_json::Value = serde_json::from_str(&study.to_json()).unwrap();
     assert_eq!(json["answers"]["name"], expected);
     let page = study.to_html();
-    let parts = [
+    let ordered_fragments = [
         "raft 20\u{a0}000.",
         "class=\"bars\"",
         "<details>",
         "class=\"conclusions\"",
     ];
-    assert!(parts.map(|part| page.find(part).expect(part)).is_sorted());
+    assert!(
+        ordered_fragments
+            .map(|part| page.find(part).expect(part))
+            .is_sorted()
+    );
     assert_eq!(answer(Topic::Size, []), "Nothing was measured.");
 }
 

@@ -23,44 +23,50 @@ const LOG_AXIS_MIN: f64 = 0.01;
 /// The median of the repetitions at one value of the setting, and their range.
 struct Point {
     /// The index of the value.
-    position: usize,
+    value_index: usize,
     median: f64,
     range: (f64, f64),
     is_livelocked: bool,
 }
 
 fn points(panel: &Panel<'_>, series: &Series<'_>, figure: Figure) -> Vec<Point> {
-    let point = |(position, value): (usize, &f64)| {
+    let to_point = |(value_index, value): (usize, &f64)| {
         let group = series.group_at(*value).filter(|group| group.is_valid())?;
         let samples = group.runs.iter().map(|run| figure.value_of(run));
         let mut samples: Vec<_> = samples.filter(|sample| sample.is_finite()).collect();
         samples.sort_by(f64::total_cmp);
         Some(Point {
-            position,
+            value_index,
             median: median(&samples)?,
             range: (*samples.first()?, *samples.last()?),
             is_livelocked: group.livelocks() > 0,
         })
     };
-    panel.values.iter().enumerate().filter_map(point).collect()
+    panel
+        .values
+        .iter()
+        .enumerate()
+        .filter_map(to_point)
+        .collect()
 }
 
 /// The vertical axis. Its ticks are evenly spaced; a logarithmic axis may start with a tick for zero.
-struct Scale {
+struct VerticalScale {
     ticks: Vec<f64>,
     is_logarithmic: bool,
 }
 
-impl Scale {
+impl VerticalScale {
     fn covering(values: &[f64]) -> Self {
-        let highest = values.iter().copied().fold(0.0, f64::max);
+        let max_value = values.iter().copied().fold(0.0, f64::max);
         let positive_values = values
             .iter()
             .copied()
             .filter(|value| *value >= LOG_AXIS_MIN);
-        let lowest = positive_values.fold(highest, f64::min);
-        if highest > MAX_LINEAR_SPAN * lowest {
-            let powers = lowest.log10().floor() as i32..=highest.log10().ceil() as i32;
+        let min_positive_value = positive_values.fold(max_value, f64::min);
+        if max_value > MAX_LINEAR_SPAN * min_positive_value {
+            let powers =
+                min_positive_value.log10().floor() as i32..=max_value.log10().ceil() as i32;
             let zero_tick = values
                 .iter()
                 .any(|value| *value < LOG_AXIS_MIN)
@@ -73,17 +79,17 @@ impl Scale {
                 is_logarithmic: true,
             };
         }
-        let highest = if highest < 5.0 * LOG_AXIS_MIN {
+        let max_value = if max_value < 5.0 * LOG_AXIS_MIN {
             1.0
         } else {
-            highest
+            max_value
         };
-        let unit = 10_f64.powf((highest / 5.0).log10().floor());
+        let unit = 10_f64.powf((max_value / 5.0).log10().floor());
         let mut steps = [1.0, 2.0, 5.0].into_iter().map(|step| step * unit);
         let step = steps
-            .find(|step| highest <= 5.0 * step)
+            .find(|step| max_value <= 5.0 * step)
             .unwrap_or(10.0 * unit);
-        let ticks = 0..=(highest / step).ceil() as u32;
+        let ticks = 0..=(max_value / step).ceil() as u32;
         Self {
             ticks: ticks.map(|tick| f64::from(tick) * step).collect(),
             is_logarithmic: false,
@@ -92,14 +98,14 @@ impl Scale {
 
     /// The height of a value, counted in ticks.
     fn y(&self, value: f64) -> f64 {
-        let intervals = (self.ticks.len() - 1) as f64;
-        let top = self.ticks[self.ticks.len() - 1];
-        let below_top = match self.is_logarithmic {
+        let interval_count = (self.ticks.len() - 1) as f64;
+        let top_tick = self.ticks[self.ticks.len() - 1];
+        let share_below_top = match self.is_logarithmic {
             true if value < LOG_AXIS_MIN => 1.0,
-            true => (top / value).log10() / intervals,
-            false => 1.0 - value / top,
+            true => (top_tick / value).log10() / interval_count,
+            false => 1.0 - value / top_tick,
         };
-        (1.0 - below_top) * intervals
+        (1.0 - share_below_top) * interval_count
     }
 }
 
@@ -114,12 +120,12 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
     if values.is_empty() {
         return None;
     }
-    let y_scale = Scale::covering(&values);
-    let (columns, rows) = (panel.values.len(), y_scale.ticks.len());
+    let y_scale = VerticalScale::covering(&values);
+    let (x_tick_count, y_tick_count) = (panel.values.len(), y_scale.ticks.len());
     // Series are shifted by a few pixels, so that equal values do not hide each other.
     let coordinates = |series_index: usize, point: &Point, value: f64| {
         let shift = (series_index as f64 - (series.len() - 1) as f64 / 2.0) * 4.0 / WIDTH;
-        let x = point.position as f64 + shift * columns as f64;
+        let x = point.value_index as f64 + shift * x_tick_count as f64;
         (x, y_scale.y(value))
     };
     let format_x = |x: f64| match panel.values[x.round() as usize] {
@@ -127,8 +133,8 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
         value => value.to_string(),
     };
     let format_y = |y: f64| figure.format_value(y_scale.ticks[y.round() as usize]);
-    let x = Axis(-0.45..columns as f64 - 0.55, columns, &format_x);
-    let y = Axis(0.0..(rows - 1) as f64, rows, &format_y);
+    let x_axis = Axis(-0.45..x_tick_count as f64 - 0.55, x_tick_count, &format_x);
+    let y_axis = Axis(0.0..(y_tick_count - 1) as f64, y_tick_count, &format_y);
     let scale_suffix = if y_scale.is_logarithmic {
         ", log scale"
     } else {
@@ -139,7 +145,7 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
     let caption_size = ((WIDTH - 12.0) / (0.6 * panel.caption.chars().count() as f64))
         .floor()
         .min(14.0);
-    render_svg(&name, (42, 6), x, y, |chart| {
+    render_svg(&name, (42, 6), x_axis, y_axis, |chart| {
         for (series_index, (Series { style, .. }, points)) in series.iter().enumerate() {
             let medians = points
                 .iter()
@@ -158,7 +164,7 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
                     @let (x, y) = pixel(point.median);
                     g stroke=(series.style.colour()) fill=(series.style.colour()) {
                         title {
-                            (series.name) ", " (phrase(axis, panel.values[point.position])) ": "
+                            (series.name) ", " (phrase(axis, panel.values[point.value_index])) ": "
                             (figure.format_value(point.median))
                         }
                         line x1=(x) x2=(x) y1=(pixel(point.range.0).1) y2=(pixel(point.range.1).1) {}

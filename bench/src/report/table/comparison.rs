@@ -4,7 +4,8 @@ use super::region_lines;
 use crate::report::{
     group::{Family, RunGroup, sorted},
     labels::{
-        describe_concurrency, describe_load, describe_operations, durability_name, nodes, rank_cell,
+        describe_concurrency, describe_load, describe_operations, durability_name, node_count,
+        rank_cell,
     },
     layout::Layout,
     model::{Latency, Run},
@@ -18,15 +19,15 @@ type Describe = fn(&Run) -> String;
 
 /// The conditions that all rows share, and the table.
 pub(super) fn comparison_table(groups: &[RunGroup<'_>]) -> String {
-    let (baselines, mut algorithms): (Vec<_>, Vec<_>) = groups
+    let (baseline_runs, mut algorithm_runs): (Vec<_>, Vec<_>) = groups
         .iter()
         .map(RunGroup::first)
         .partition(|run| run.is_baseline());
-    if algorithms.is_empty() {
-        algorithms.clone_from(&baselines);
+    if algorithm_runs.is_empty() {
+        algorithm_runs.clone_from(&baseline_runs);
     }
     let is_shared = |describe: Describe| {
-        algorithms
+        algorithm_runs
             .windows(2)
             .all(|pair| describe(pair[0]) == describe(pair[1]))
     };
@@ -40,16 +41,18 @@ pub(super) fn comparison_table(groups: &[RunGroup<'_>]) -> String {
         (false, false) => (None, Some(describe_load)),
     };
     let mut shared_conditions = String::new();
-    if let Some((describe_shared, first)) = describe_shared.zip(algorithms.first()) {
-        shared_conditions = format!("{}\n", describe_shared(first));
+    if let Some((describe_shared, first_run)) = describe_shared.zip(algorithm_runs.first()) {
+        shared_conditions = format!("{}\n", describe_shared(first_run));
         // Baselines run without emulated links, and their clients have no location.
-        let baseline_conditions: SortedSet<_> =
-            baselines.iter().map(|run| describe_shared(run)).collect();
-        for other in baseline_conditions
+        let baseline_conditions: SortedSet<_> = baseline_runs
             .iter()
-            .filter(|other| **other != describe_shared(first))
+            .map(|run| describe_shared(run))
+            .collect();
+        for conditions in baseline_conditions
+            .iter()
+            .filter(|conditions| **conditions != describe_shared(first_run))
         {
-            shared_conditions.push_str(&format!("baselines: {other}\n"));
+            shared_conditions.push_str(&format!("baselines: {conditions}\n"));
         }
     }
     let is_shown = |column: &&Column| match column.name {
@@ -57,12 +60,12 @@ pub(super) fn comparison_table(groups: &[RunGroup<'_>]) -> String {
         _ => column.is_visible(groups),
     };
     let columns: Vec<_> = COLUMNS.iter().filter(is_shown).collect();
-    let are_mixed = Family::are_mixed(groups);
+    let has_mixed_families = Family::are_mixed(groups);
     let mut rows = Vec::new();
     for group in sorted(groups) {
         let cells = columns.iter().map(|column| match column.name {
             LOAD_COLUMN => describe_per_row.unwrap_or(describe_load)(group.first()),
-            RANK_COLUMN if are_mixed && group.rank.is_some() => {
+            RANK_COLUMN if has_mixed_families && group.rank.is_some() => {
                 format!(
                     "{}: {}",
                     group.family.title().to_lowercase(),
@@ -77,11 +80,11 @@ pub(super) fn comparison_table(groups: &[RunGroup<'_>]) -> String {
         .iter()
         .map(|column| column.name.to_owned())
         .collect();
-    let key_columns = columns
+    let key_column_count = columns
         .iter()
         .take_while(|column| !column.is_measurement)
         .count();
-    let mut layout = Layout::new(header, key_columns, rows);
+    let mut layout = Layout::new(header, key_column_count, rows);
     layout.secondary_columns = &[
         &["messages/op", "syncs/op", "CPU/op"],
         &["p99.9", "max"],
@@ -110,7 +113,7 @@ struct Column {
 enum Visibility {
     Always,
     /// Shown only if some row has a value.
-    WhenAny,
+    WhenAnyRowHasValue,
 }
 
 const LOAD_COLUMN: &str = "load";
@@ -135,7 +138,7 @@ const COLUMNS: [Column; 18] = [
     Column {
         name: "nodes",
         is_measurement: false,
-        select: |group| nodes(group.first()).to_string(),
+        select: |group| node_count(group.first()).to_string(),
         visibility: Visibility::Always,
     },
     Column {
@@ -167,13 +170,13 @@ const COLUMNS: [Column; 18] = [
         name: "read p50",
         is_measurement: true,
         select: |group| median_in_mix(group, |run| run.reads_us),
-        visibility: Visibility::WhenAny,
+        visibility: Visibility::WhenAnyRowHasValue,
     },
     Column {
         name: "write p50",
         is_measurement: true,
         select: |group| median_in_mix(group, |run| run.writes_us),
-        visibility: Visibility::WhenAny,
+        visibility: Visibility::WhenAnyRowHasValue,
     },
     // In a closed loop, service time equals response time.
     Column {
@@ -183,13 +186,13 @@ const COLUMNS: [Column; 18] = [
             Some(_) => micros(group.service_time(|latency| latency.p99)),
             None => String::new(),
         },
-        visibility: Visibility::WhenAny,
+        visibility: Visibility::WhenAnyRowHasValue,
     },
     Column {
         name: "not done",
         is_measurement: true,
         select: incomplete_operations_cell,
-        visibility: Visibility::WhenAny,
+        visibility: Visibility::WhenAnyRowHasValue,
     },
     measurement_column("messages/op", |group| {
         decimals(group.cost(|cost| cost.messages), 2)
@@ -202,7 +205,7 @@ const COLUMNS: [Column; 18] = [
         name: "outage",
         is_measurement: true,
         select: summary::format_outages,
-        visibility: Visibility::WhenAny,
+        visibility: Visibility::WhenAnyRowHasValue,
     },
     Column {
         name: RANK_COLUMN,
@@ -225,13 +228,13 @@ impl Column {
         let mut texts = groups.iter().map(self.select);
         match self.visibility {
             Visibility::Always => true,
-            Visibility::WhenAny => texts.any(|text| !text.is_empty()),
+            Visibility::WhenAnyRowHasValue => texts.any(|text| !text.is_empty()),
         }
     }
 }
 
-fn percentile_cell(group: &RunGroup<'_>, share: f64, select: fn(&Latency) -> u64) -> String {
-    group.percentile(share, |run| Some(run.latency_us), select)
+fn percentile_cell(group: &RunGroup<'_>, quantile: f64, select: fn(&Latency) -> u64) -> String {
+    group.percentile(quantile, |run| Some(run.latency_us), select)
 }
 
 /// The median of reads or of writes; empty if the load has no reads.
@@ -243,14 +246,14 @@ fn median_in_mix(group: &RunGroup<'_>, select: fn(&Run) -> Option<Latency>) -> S
 }
 
 fn incomplete_operations_cell(group: &RunGroup<'_>) -> String {
-    let parts = [
+    let labelled_counts = [
         (group.count(|run| run.failed), "failed"),
         (group.count(|run| run.aborted), "aborted"),
         (group.count(|run| run.timeouts), "timed out"),
     ];
-    let nonzero_counts = parts.iter().filter(|(count, _)| !count.is_zero());
-    let text: Vec<_> = nonzero_counts
+    let nonzero_counts = labelled_counts.iter().filter(|(count, _)| !count.is_zero());
+    let phrases: Vec<_> = nonzero_counts
         .map(|(count, label)| format!("{count} {label}"))
         .collect();
-    text.join(", ")
+    phrases.join(", ")
 }

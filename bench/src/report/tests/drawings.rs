@@ -3,8 +3,8 @@
 use super::*;
 
 /// The points of each line of one hue, in one of the page's drawings.
-fn lines<'a>(page: &'a str, drawing: &str, hue: &str) -> Vec<Vec<&'a str>> {
-    let label = format!("aria-label=\"{drawing}");
+fn lines<'a>(page: &'a str, drawing_title: &str, hue: &str) -> Vec<Vec<&'a str>> {
+    let label = format!("aria-label=\"{drawing_title}");
     let (_, drawing) = page.split_once(&label).expect("it is there");
     let drawing = drawing.split("</svg>").next().expect("it ends");
     let stroke = format!("stroke=\"{hue}\"");
@@ -17,8 +17,8 @@ fn lines<'a>(page: &'a str, drawing: &str, hue: &str) -> Vec<Vec<&'a str>> {
 }
 
 /// The vertical positions of the lines of one hue, in one of the page's drawings.
-fn heights(page: &str, drawing: &str, hue: &str) -> Vec<i32> {
-    let points = lines(page, drawing, hue).into_iter().flatten();
+fn heights(page: &str, drawing_title: &str, hue: &str) -> Vec<i32> {
+    let points = lines(page, drawing_title, hue).into_iter().flatten();
     let heights = points.filter_map(|point| point.split_once(',')?.1.parse().ok());
     heights.collect()
 }
@@ -26,7 +26,7 @@ fn heights(page: &str, drawing: &str, hue: &str) -> Vec<i32> {
 #[test]
 fn an_outage_is_seen_beside_fast_baselines() {
     let mut report = sample();
-    let second = |second, operations| model::TimelinePoint {
+    let point = |second, operations| model::TimelinePoint {
         second,
         operations,
         ..report.runs[0].timeline[0]
@@ -37,8 +37,8 @@ fn an_outage_is_seen_beside_fast_baselines() {
         timeline,
         ..report.runs[0].clone()
     };
-    let raft = run("raft", vec![second(0, 800), second(1, 0), second(2, 800)]);
-    let echo = run("echo", vec![second(0, 100_000), second(1, 100_000)]);
+    let raft = run("raft", vec![point(0, 800), point(1, 0), point(2, 800)]);
+    let echo = run("echo", vec![point(0, 100_000), point(1, 100_000)]);
     let vertical_span = |report: &Report, hue| {
         let heights = heights(&report.plain_html(), "Operations per second", hue);
         let highest = heights.iter().max().expect("it is drawn");
@@ -115,9 +115,9 @@ fn drawings_are_standalone_files() {
     let dir = temp_dir.path().join("drawings");
     let mut report = report();
     report.runs.truncate(1);
-    let mut other = report.runs[0].clone();
-    other.link = Some("<delay> & more".into());
-    report.runs.push(other);
+    let mut emulated_link_run = report.runs[0].clone();
+    emulated_link_run.link = Some("<delay> & more".into());
+    report.runs.push(emulated_link_run);
     report.write(&dir).unwrap();
     let paths = report.write_drawings(&dir).unwrap();
     let names: Vec<_> = paths
@@ -132,14 +132,14 @@ fn drawings_are_standalone_files() {
             "report-timeline.svg"
         ]
     );
-    let texts: Vec<_> = paths
+    let svg_texts: Vec<_> = paths
         .iter()
         .map(|path| fs::read_to_string(path).unwrap())
         .collect();
     // Drawings left by an earlier report would be mistaken for this report's.
     report.write(&dir).unwrap();
     assert!(!paths.iter().any(|path| path.exists()));
-    for text in texts {
+    for text in svg_texts {
         assert_is_xml(&text);
         assert!(text.starts_with("<svg xmlns=\"http://www.w3.org/2000/svg\""));
         assert!(!text.contains("var("));
@@ -154,7 +154,7 @@ fn drawings_are_standalone_files() {
 
 #[test]
 fn response_times_have_labels_in_every_range() {
-    for (p50, p99, labels) in [
+    for (p50, p99, expected_labels) in [
         (200.0, 500.0, "100 µs,200 µs,500 µs,1.00 ms"),
         (
             1_960.0,
@@ -174,11 +174,11 @@ fn response_times_have_labels_in_every_range() {
         let texts = svg
             .split("</text>")
             .filter_map(|text| text.rsplit('>').next());
-        let times: Vec<_> = texts
+        let time_labels: Vec<_> = texts
             .map(str::trim)
             .filter(|text| text.ends_with('s') && !text.ends_with("/s"))
             .collect();
-        assert_eq!(times.join(","), labels);
+        assert_eq!(time_labels.join(","), expected_labels);
     }
 }
 
@@ -215,10 +215,14 @@ fn an_algorithm_has_one_hue_and_each_load_a_distinct_line() {
         .collect();
     assert_eq!(entries.len(), 2 * names.len(), "{entries:?}");
     for (index, (style, name)) in entries.iter().enumerate() {
-        for (other, other_name) in &entries[..index] {
-            assert_ne!(style, other, "{name}, {other_name}");
+        for (other_style, other_name) in &entries[..index] {
+            assert_ne!(style, other_style, "{name}, {other_name}");
             let hue = |style: &str| Some(style.split("rgb(").nth(1)?.split(')').next()?.to_owned());
-            assert_eq!(name == other_name, hue(style) == hue(other), "{entries:?}");
+            assert_eq!(
+                name == other_name,
+                hue(style) == hue(other_style),
+                "{entries:?}"
+            );
         }
     }
 }

@@ -47,9 +47,9 @@ fn all_runs_are_exported_as_csv() {
     let lines = text.lines().map(|line| line.split(',').collect());
     let lines: Vec<Vec<&str>> = lines.collect();
     assert_eq!(lines.len(), 1 + report.runs.len());
-    let cell = |run: usize, name: &str| {
-        let column = lines[0].iter().position(|other| *other == name);
-        lines[1 + run][column.unwrap_or_else(|| panic!("{name} in {text}"))]
+    let cell = |run_index: usize, name: &str| {
+        let column = lines[0].iter().position(|header| *header == name);
+        lines[1 + run_index][column.unwrap_or_else(|| panic!("{name} in {text}"))]
     };
     for (name, value) in [
         ("algorithm", "raft"),
@@ -70,11 +70,11 @@ fn all_runs_are_exported_as_csv() {
         assert_eq!(cell(0, name), value, "{name}");
     }
     // This run was aborted, and the next one violated a safety property.
-    for (run, rate) in [(2, "5000.0"), (3, "")] {
-        assert_eq!(cell(run, "verdict.valid"), "false");
-        assert_eq!(cell(run, "rate"), rate);
+    for (run_index, rate) in [(2, "5000.0"), (3, "")] {
+        assert_eq!(cell(run_index, "verdict.valid"), "false");
+        assert_eq!(cell(run_index, "rate"), rate);
         for name in ["operations", "throughput_ops", "latency_us.p50"] {
-            assert_eq!(cell(run, name), "", "{name}");
+            assert_eq!(cell(run_index, name), "", "{name}");
         }
     }
     let reason = ",\"broke off: \"\"node 2\"\", killed\",";
@@ -87,24 +87,24 @@ fn a_report_under_another_name_has_a_page_of_its_own() {
     let temp_dir = tempfile::tempdir().expect("a temporary directory");
     let dir = temp_dir.path().join("page");
     report().write(&dir).unwrap();
-    let page = |name: &str| fs::read(dir.join(name)).unwrap();
-    let default_page = page("report.html");
-    let renamed_report = dir.join("before.json");
-    fs::write(&renamed_report, sample().to_json()).unwrap();
-    Report::rebuild(&renamed_report).unwrap();
-    assert!(page("report.html") == default_page);
-    assert!(page("before.html") != default_page);
+    let read_page = |name: &str| fs::read(dir.join(name)).unwrap();
+    let default_page = read_page("report.html");
+    let renamed_report_path = dir.join("before.json");
+    fs::write(&renamed_report_path, sample().to_json()).unwrap();
+    Report::rebuild(&renamed_report_path).unwrap();
+    assert!(read_page("report.html") == default_page);
+    assert!(read_page("before.html") != default_page);
 }
 
 #[test]
 fn a_parse_error_names_the_line() {
     let temp_dir = tempfile::tempdir().expect("a temporary directory");
     let file = temp_dir.path().join("edited.json");
-    let report = report().to_json();
+    let report_json = report().to_json();
     let line_number_of = |text: &str| {
-        report
+        report_json
             .lines()
-            .position(|line_number_of| line_number_of.contains(text))
+            .position(|line| line.contains(text))
             .unwrap()
             + 1
     };
@@ -122,7 +122,7 @@ fn a_parse_error_names_the_line() {
             format!("expected u32 at line {}", line_number_of(nodes_field)),
         ),
     ] {
-        fs::write(&file, report.replacen(nodes_field, &edited_text, 1)).unwrap();
+        fs::write(&file, report_json.replacen(nodes_field, &edited_text, 1)).unwrap();
         let ReportError::Malformed { source, .. } = Report::read(&file).unwrap_err() else {
             panic!("it is no report");
         };

@@ -18,7 +18,7 @@ pub(super) struct DeposedCluster {
     /// The deposed coordinator, and the participant that it still reaches.
     pub(super) old_coordinator: NodeId,
     pub(super) participant: NodeId,
-    pub(super) others: Vec<NodeId>,
+    pub(super) majority_nodes: Vec<NodeId>,
     pub(super) started_transactions: Vec<Transaction>,
     pub(super) outcomes: Vec<(NodeId, Transaction, atomic_commit::Outcome)>,
     /// The machines that have reported that they no longer coordinate.
@@ -41,16 +41,16 @@ impl DeposedCluster {
         let world = laboratory.world::<OverRaft>().expect("it starts");
         let old_coordinator = world.protocol(NodeId(1)).and_then(OverRaft::leader);
         let old_coordinator = old_coordinator.expect("a node leads");
-        let mut others: Vec<_> = (1..=5)
+        let mut majority_nodes: Vec<_> = (1..=5)
             .map(NodeId)
             .filter(|node| *node != old_coordinator)
             .collect();
-        let participant = others.remove(0);
+        let participant = majority_nodes.remove(0);
         let mut cluster = Self {
             world,
             old_coordinator,
             participant,
-            others,
+            majority_nodes,
             started_transactions: Vec::new(),
             outcomes: Vec::new(),
             stepped_down_nodes: Vec::new(),
@@ -71,8 +71,8 @@ impl DeposedCluster {
         );
     }
 
-    pub(super) fn begin_at(&mut self, host: NodeId, nodes: &[NodeId], token: u64) {
-        let work = nodes
+    pub(super) fn begin_at(&mut self, host: NodeId, participants: &[NodeId], token: u64) {
+        let work = participants
             .iter()
             .map(|node| (*node, Bytes::from_static(b"work")));
         let request = Request::Begin {
@@ -138,7 +138,7 @@ impl DeposedCluster {
 
     pub(super) fn run_for_ms(&mut self, ms: u64) {
         let end: Time = self.world.now() + Duration::from_millis(ms);
-        while self.world.next().is_some_and(|next| next <= end) {
+        while self.world.next().is_some_and(|next_time| next_time <= end) {
             self.world.step().expect("every promise holds");
             self.deliver_events();
         }
@@ -147,8 +147,11 @@ impl DeposedCluster {
     /// Cuts the old coordinator and its participant off from the others, or reconnects them.
     pub(super) fn set_partitioned(&mut self, is_partitioned: bool) {
         for isolated_node in [self.old_coordinator, self.participant] {
-            for other in self.others.clone() {
-                for (from, to) in [(isolated_node, other), (other, isolated_node)] {
+            for majority_node in self.majority_nodes.clone() {
+                for (from, to) in [
+                    (isolated_node, majority_node),
+                    (majority_node, isolated_node),
+                ] {
                     match is_partitioned {
                         true => self.world.cut(from, to),
                         false => self.world.mend(from, to),
@@ -167,7 +170,10 @@ impl DeposedCluster {
     pub(super) fn depose(&mut self) {
         self.set_partitioned(true);
         self.run_for_ms(5_000);
-        let new_boot = self.others.iter().find_map(|node| self.hosted_boot(*node));
+        let new_boot = self
+            .majority_nodes
+            .iter()
+            .find_map(|node| self.hosted_boot(*node));
         assert!(
             new_boot > self.hosted_boot(self.old_coordinator),
             "the others have a newer run"

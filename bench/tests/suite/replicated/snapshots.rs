@@ -87,9 +87,9 @@ impl Machine {
 fn a_newer_snapshot_may_come_while_the_disk_writes_an_older_one() {
     let members = Members::new((1..=3).map(NodeId)).expect("three nodes");
     let config = OverRaft::config(&Options::default(), &members, NodeId(1));
-    let recovered = OverRaft::recover(config.expect("the options fit"), Boot(1), []);
+    let recover_result = OverRaft::recover(config.expect("the options fit"), Boot(1), []);
     let mut machine = Machine {
-        protocol: recovered.expect("an empty disk"),
+        protocol: recover_result.expect("an empty disk"),
         effects: Effects::new(Lsn::ZERO),
         gate: Gate::new(Lsn::ZERO),
     };
@@ -161,7 +161,7 @@ fn cluster_with_partitioned_host(
     let mut cluster = DeposedCluster::new(options);
     cluster.depose();
     let is_host = |node: &NodeId| cluster.hosted_boot(*node).is_some();
-    let host = cluster.others.iter().copied().find(is_host);
+    let host = cluster.majority_nodes.iter().copied().find(is_host);
     let host = host.expect("one hosts");
     (cluster, host)
 }
@@ -178,9 +178,9 @@ fn a_lagging_machine_catches_up_by_snapshot() {
         ..Options::default()
     };
     let (mut cluster, host) = cluster_with_partitioned_host(options);
-    let others = cluster.others.clone();
+    let majority_nodes = cluster.majority_nodes.clone();
     for token in 1..=100 {
-        cluster.begin_at(host, &others, 100 + token);
+        cluster.begin_at(host, &majority_nodes, 100 + token);
         cluster.run_for_ms(200);
     }
     let status = |cluster: &DeposedCluster, node| {
@@ -230,7 +230,7 @@ fn no_snapshot_is_taken_to_reclaim_space_while_one_is_sent() {
         ..Options::default()
     };
     let (mut cluster, host) = cluster_with_partitioned_host(options);
-    let others = cluster.others.clone();
+    let majority_nodes = cluster.majority_nodes.clone();
     let compacted_index = |cluster: &DeposedCluster| {
         let protocol = cluster.world.protocol(host).expect("it runs");
         protocol.status().compacted
@@ -241,7 +241,7 @@ fn no_snapshot_is_taken_to_reclaim_space_while_one_is_sent() {
     let last_lsn =
         |cluster: &DeposedCluster| cluster.world.records(host).map(|(lsn, ..)| lsn).max();
     for token in 1..=20 {
-        cluster.begin_at(host, &others, 100 + token);
+        cluster.begin_at(host, &majority_nodes, 100 + token);
         cluster.run_for_ms(100);
     }
     let reclaim_lsn = last_lsn(&cluster).expect("records");
@@ -252,15 +252,15 @@ fn no_snapshot_is_taken_to_reclaim_space_while_one_is_sent() {
 
     let parts_before = cluster.world.sent_of("Snapshot");
     cluster.set_partitioned(false);
-    let end = cluster.world.now() + Duration::from_secs(10);
+    let deadline = cluster.world.now() + Duration::from_secs(10);
     while cluster.world.sent_of("Snapshot") == parts_before {
-        assert!(cluster.world.now() < end, "no transfer starts");
+        assert!(cluster.world.now() < deadline, "no transfer starts");
         cluster.world.step().expect("every promise holds");
         cluster.deliver_events();
     }
     let reclaim_lsn = last_lsn(&cluster).expect("records").next();
     for token in 1..=10 {
-        cluster.begin_at(host, &others, 200 + token);
+        cluster.begin_at(host, &majority_nodes, 200 + token);
         cluster.run_for_ms(10);
         request_reclaim(&mut cluster, reclaim_lsn);
     }
@@ -286,7 +286,7 @@ fn a_lagging_machine_catches_up_while_clients_write() {
         ..Options::default()
     };
     let (mut cluster, host) = cluster_with_partitioned_host(options);
-    let others = cluster.others.clone();
+    let majority_nodes = cluster.majority_nodes.clone();
     let restored_count = |cluster: &DeposedCluster| {
         let protocol = cluster
             .world
@@ -295,7 +295,7 @@ fn a_lagging_machine_catches_up_while_clients_write() {
         protocol.status().restored
     };
     for token in 1..=2_000 {
-        cluster.begin_at(host, &others, 100 + token);
+        cluster.begin_at(host, &majority_nodes, 100 + token);
         cluster.run_for_ms(20);
         if token == 100 {
             assert_eq!(restored_count(&cluster), 0);

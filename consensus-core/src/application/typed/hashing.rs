@@ -92,7 +92,7 @@ impl Compound<'_> {
 }
 
 /// Integers are widened, so that a program may widen a field without changing the hash.
-macro_rules! integers {
+macro_rules! serialize_integers {
     ($($method:ident: $type:ty),*) => {$(
         fn $method(self, value: $type) -> HashResult {
             self.serialize_i128(value.into())
@@ -111,9 +111,9 @@ impl<'a> ser::Serializer for Hasher<'a> {
     type SerializeStruct = Compound<'a>;
     type SerializeStructVariant = Compound<'a>;
 
-    integers!(serialize_i8: i8, serialize_i16: i16, serialize_i32: i32, serialize_i64: i64);
-    integers!(serialize_u8: u8, serialize_u16: u16, serialize_u32: u32, serialize_u64: u64);
-    integers!(serialize_bool: bool);
+    serialize_integers!(serialize_i8: i8, serialize_i16: i16, serialize_i32: i32, serialize_i64: i64);
+    serialize_integers!(serialize_u8: u8, serialize_u16: u16, serialize_u32: u32, serialize_u64: u64);
+    serialize_integers!(serialize_bool: bool);
 
     fn serialize_i128(self, value: i128) -> HashResult {
         Ok(hash_bytes(&value.to_le_bytes()))
@@ -236,7 +236,7 @@ impl<'a> ser::Serializer for Hasher<'a> {
     }
 }
 
-macro_rules! sequences {
+macro_rules! impl_sequence_traits {
     ($($trait:ident: $method:ident),*) => {$(
         impl ser::$trait for Compound<'_> {
             type Ok = u64;
@@ -253,10 +253,10 @@ macro_rules! sequences {
     )*};
 }
 
-sequences!(SerializeSeq: serialize_element, SerializeTuple: serialize_element);
-sequences!(SerializeTupleStruct: serialize_field, SerializeTupleVariant: serialize_field);
+impl_sequence_traits!(SerializeSeq: serialize_element, SerializeTuple: serialize_element);
+impl_sequence_traits!(SerializeTupleStruct: serialize_field, SerializeTupleVariant: serialize_field);
 
-macro_rules! structs {
+macro_rules! impl_struct_traits {
     ($($trait:ident),*) => {$(
         impl ser::$trait for Compound<'_> {
             type Ok = u64;
@@ -277,7 +277,7 @@ macro_rules! structs {
     )*};
 }
 
-structs!(SerializeStruct, SerializeStructVariant);
+impl_struct_traits!(SerializeStruct, SerializeStructVariant);
 
 impl ser::SerializeMap for Compound<'_> {
     type Ok = u64;

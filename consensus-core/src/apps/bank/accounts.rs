@@ -19,6 +19,7 @@ pub trait Resource {
     /// Prepares `work`. The vote may be cast immediately, or later when the locks become free.
     fn prepare(&mut self, transaction: Transaction, work: Bytes, votes: &mut Votes);
     /// Reacquires the locks of an in-doubt transaction that was prepared before a restart.
+    #[doc(alias = "recover_prepared")]
     fn recovered(&mut self, transaction: Transaction, redo: Bytes);
     /// Applies a committed transaction. Idempotent.
     fn commit(&mut self, transaction: Transaction, redo: Bytes, votes: &mut Votes);
@@ -71,7 +72,7 @@ pub struct Bank {
 }
 
 /// Roughly the log space that one commit takes in addition to its work.
-const COMMIT_BYTES: usize = 128;
+const COMMIT_OVERHEAD_BYTES: usize = 128;
 /// After this many bytes of work, a checkpoint is due however few commits there were. The log keeps
 /// every commit until the next checkpoint, so large transfers would otherwise fill a small volume.
 const CHECKPOINT_WORK_BYTES: usize = 1 << 20;
@@ -120,7 +121,7 @@ impl Bank {
         let prepared = self
             .prepared
             .iter()
-            .map(|(t, work)| (*t, work.updates.clone()));
+            .map(|(transaction, work)| (*transaction, work.updates.clone()));
         (balance_deltas.collect(), prepared.collect())
     }
 
@@ -144,7 +145,7 @@ impl Bank {
         let mut is_overdrawn = false;
         for updates in self
             .sorted_updates
-            .chunk_by(|one, next| one.account == next.account)
+            .chunk_by(|previous, next| previous.account == next.account)
         {
             let old_delta = self
                 .balance_deltas
@@ -232,8 +233,8 @@ impl Resource for Bank {
     }
 
     fn commit(&mut self, transaction: Transaction, redo: Bytes, votes: &mut Votes) {
-        let (prepared, work_bytes) = (self.prepared.remove(&transaction), redo.len());
-        if let Some(work) = prepared.or_else(|| Work::decode(redo).ok())
+        let (prepared_work, work_bytes) = (self.prepared.remove(&transaction), redo.len());
+        if let Some(work) = prepared_work.or_else(|| Work::decode(redo).ok())
             && !self.applied_before_checkpoint.contains(&transaction)
             && self.applied_since_checkpoint.insert(transaction)
         {
@@ -266,7 +267,7 @@ impl Resource for Bank {
         let commit_count = self.applied_since_checkpoint.len();
         let is_due = commit_count >= self.checkpoint_every
             || self.work_bytes_since_checkpoint >= CHECKPOINT_WORK_BYTES;
-        let log_bytes = commit_count * COMMIT_BYTES + self.work_bytes_since_checkpoint;
+        let log_bytes = commit_count * COMMIT_OVERHEAD_BYTES + self.work_bytes_since_checkpoint;
         if !is_due || log_bytes < growth::default_log_bytes_before_rewrite(self.checkpoint_bytes) {
             return None;
         }
@@ -290,9 +291,9 @@ impl Resource for Bank {
     fn restore(&mut self, state: Bytes) {
         self.checkpoint_bytes = state.len();
         let mut input = Decoder::new(state);
-        let decoded = Vec::<Update>::take(&mut input)
+        let decode_result = Vec::<Update>::take(&mut input)
             .and_then(|updates| input.finish("the balances").map(|()| updates));
-        match decoded {
+        match decode_result {
             Ok(balance_deltas) => {
                 self.balance_deltas = balance_deltas
                     .into_iter()

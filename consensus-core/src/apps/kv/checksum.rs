@@ -61,12 +61,12 @@ mod tests {
         let mut restored = KeyValue::default();
         restored.restore(original.snapshot()).expect("it is valid");
         assert_eq!(checksum(&restored), checksum(&original));
-        for other in [
+        for different_store in [
             store(&[("a", "1"), ("c", "2")]),
             store(&[("a", "1"), ("b", "3")]),
             store(&[("a", "1"), ("b", "2"), ("b", "2")]),
         ] {
-            assert_ne!(checksum(&other), checksum(&original));
+            assert_ne!(checksum(&different_store), checksum(&original));
         }
     }
 }

@@ -24,7 +24,7 @@ pub(super) struct Entry {
     pub(super) version: Version,
     key_len: usize,
     /// The length of the key and the value.
-    length: usize,
+    content_len: usize,
     buffer: Buffer,
 }
 
@@ -41,7 +41,7 @@ impl Entry {
         Self {
             version: Version::ZERO,
             key_len: key.len(),
-            length: key.len(),
+            content_len: key.len(),
             buffer: Buffer::Owned(key.to_vec()),
         }
     }
@@ -61,24 +61,24 @@ impl Entry {
 
     #[inline]
     pub(super) fn value(&self) -> &[u8] {
-        &self.bytes()[self.key_len..self.length]
+        &self.bytes()[self.key_len..self.content_len]
     }
 
     /// Sets the value and increments the version. Reuses the previous allocation unless a snapshot
     /// shares it or it is much too large, so a put on an existing key usually does not allocate.
     #[inline]
     pub(super) fn set(&mut self, value: &[u8]) {
-        let (value_start, length) = (self.key_len, self.key_len + value.len());
-        (self.version, self.length) = (self.version.next(), length);
+        let (value_start, content_len) = (self.key_len, self.key_len + value.len());
+        (self.version, self.content_len) = (self.version.next(), content_len);
         let is_short = value.len() < SHARED_BYTES_MIN;
         match &mut self.buffer {
             Buffer::Owned(bytes) if is_short => {
                 bytes.truncate(value_start);
                 return bytes.extend_from_slice(value);
             }
-            Buffer::Shared(bytes) if (bytes.len() / 2..=bytes.len()).contains(&length) => {
+            Buffer::Shared(bytes) if (bytes.len() / 2..=bytes.len()).contains(&content_len) => {
                 if let Some(bytes) = Arc::get_mut(bytes) {
-                    return bytes[value_start..length].copy_from_slice(value);
+                    return bytes[value_start..content_len].copy_from_slice(value);
                 }
             }
             Buffer::Owned(_) | Buffer::Shared(_) => {}
@@ -87,7 +87,7 @@ impl Entry {
             Buffer::Owned([self.key(), value].concat())
         } else {
             // Collecting allocates once. Converting a vector would allocate and copy twice.
-            let mut shared: Arc<[u8]> = iter::repeat_n(0, length).collect();
+            let mut shared: Arc<[u8]> = iter::repeat_n(0, content_len).collect();
             let bytes = Arc::make_mut(&mut shared);
             bytes[..value_start].copy_from_slice(self.key());
             bytes[value_start..].copy_from_slice(value);

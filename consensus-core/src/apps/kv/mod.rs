@@ -143,17 +143,17 @@ mod tests {
     #[test]
     fn the_fast_paths_agree_with_the_codec() {
         let (key, value) = (Bytes::from_static(b"k"), Bytes::from(alloc::vec![7; 300]));
-        let put = encode(&Operation::Put {
+        let put_body = encode(&Operation::Put {
             key: key.clone(),
             value: value.clone(),
         });
-        assert_eq!(as_put(&put), Some((&key[..], &value[..])));
-        assert_eq!(super::put(&key, &value), put);
-        for prefix_len in 0..put.len() {
-            assert_eq!(as_put(&put[..prefix_len]), None, "{prefix_len}");
+        assert_eq!(as_put(&put_body), Some((&key[..], &value[..])));
+        assert_eq!(super::put(&key, &value), put_body);
+        for prefix_len in 0..put_body.len() {
+            assert_eq!(as_put(&put_body[..prefix_len]), None, "{prefix_len}");
         }
         assert_eq!(as_put(&encode(&Operation::Get { key })), None);
-        assert_eq!(as_put(&[&put[..], &[0]].concat()), None);
+        assert_eq!(as_put(&[&put_body[..], &[0]].concat()), None);
         assert_eq!(encode(&Operation::WhoLeads {}), Operation::WHO_LEADS);
     }
 }

@@ -16,7 +16,7 @@ use rustc_hash::FxHasher;
 /// The number of hash partitions. A snapshot shares all partitions, and a write to a shared
 /// partition copies it first. The longest pause is therefore the copy of one partition rather than
 /// of the whole state. A partition that is not shared is written in place.
-const PARTITIONS: usize = 1024;
+const PARTITION_COUNT: usize = 1024;
 /// A store with at most this many keys has a single partition. A node may have thousands of small
 /// stores, and the empty partitions alone would take 40 KiB per store.
 const SINGLE_PARTITION_KEYS_MAX: usize = 256;
@@ -162,13 +162,14 @@ const fn partition_index(hash: u64, partition_count: usize) -> usize {
     (hash >> 12) as usize & (partition_count - 1)
 }
 
-/// Distributes the entries of `only_partition` over [`PARTITIONS`] partitions.
+/// Distributes the entries of `only_partition` over [`PARTITION_COUNT`] partitions.
 #[cold]
 fn split(only_partition: Partition) -> Vec<PartitionSlot> {
-    let mut partitions = vec![PartitionSlot::Owned(Partition::default()); PARTITIONS];
+    let mut partitions = vec![PartitionSlot::Owned(Partition::default()); PARTITION_COUNT];
     for entry in only_partition.0.into_unordered() {
         let hash = entry.key_hash();
-        let Partition(partition) = partitions[partition_index(hash, PARTITIONS)].partition_mut();
+        let Partition(partition) =
+            partitions[partition_index(hash, PARTITION_COUNT)].partition_mut();
         partition.insert_unique(hash, entry);
     }
     partitions
@@ -196,8 +197,8 @@ impl KeyValue {
         {
             *partitions = split(core::mem::take(only_partition.partition_mut()));
         }
-        let part_index = partition_index(hash, partitions.len());
-        partitions[part_index].partition_mut().entry(hash, key)
+        let slot_index = partition_index(hash, partitions.len());
+        partitions[slot_index].partition_mut().entry(hash, key)
     }
 
     #[inline]
@@ -300,13 +301,13 @@ impl StateMachine for KeyValue {
     /// Shares the data instead of copying it, except for the short values of a store with few keys.
     fn snapshot(&self) -> Frozen {
         let mut partitions = self.partitions.borrow_mut();
-        let share = |partitions: &mut [PartitionSlot]| {
+        let share_all = |partitions: &mut [PartitionSlot]| {
             partitions.iter_mut().map(PartitionSlot::share).collect()
         };
         let shared_partitions: Vec<_> = match &partitions[..] {
             // A chunk holds at least one whole partition, and even a few values may be large.
-            [only_partition] => share(&mut split(only_partition.partition().clone())),
-            _ => share(&mut partitions),
+            [only_partition] => share_all(&mut split(only_partition.partition().clone())),
+            _ => share_all(&mut partitions),
         };
         Frozen(shared_partitions.into_iter())
     }
@@ -339,6 +340,7 @@ const ENTRY_OVERHEAD_BYTES_MAX: usize = 3 * 10;
 /// A snapshot of a [`KeyValue`]. A chunk consists of whole partitions and ends once it reaches 64
 /// KiB. Each partition is dropped once it has been read.
 #[derive(Debug)]
+#[doc(alias = "KeyValueSnapshot")]
 pub struct Frozen(vec::IntoIter<Arc<Partition>>);
 
 impl Iterator for Frozen {
@@ -348,10 +350,10 @@ impl Iterator for Frozen {
         let mut chunk = Vec::new();
         for partition in self.0.by_ref() {
             let entries = partition.sorted_entries();
-            let sizes = entries
+            let entry_sizes = entries
                 .iter()
                 .map(|entry| ENTRY_OVERHEAD_BYTES_MAX + entry.key().len() + entry.value().len());
-            chunk.reserve(sizes.sum());
+            chunk.reserve(entry_sizes.sum());
             for entry in entries {
                 put_payload(entry.key(), &mut chunk);
                 entry.version.put(&mut chunk);
@@ -369,7 +371,7 @@ impl Iterator for Frozen {
 mod tests {
     use super::*;
 
-    const LARGE_BYTES: usize = 4 << 10;
+    const LARGE_VALUE_BYTES: usize = 4 << 10;
 
     fn put(machine: &mut KeyValue, index: u64, key: u64, value: &[u8]) {
         let command = encode(&Operation::Put {
@@ -404,12 +406,17 @@ mod tests {
     fn a_small_store_has_one_partition_and_keeps_its_keys_when_split() {
         let mut machine = KeyValue::default();
         for key_count in 1..=SINGLE_PARTITION_KEYS_MAX as u64 + 2 {
-            put(&mut machine, 2 * key_count, key_count, &[7; LARGE_BYTES]);
+            put(
+                &mut machine,
+                2 * key_count,
+                key_count,
+                &[7; LARGE_VALUE_BYTES],
+            );
             put(&mut machine, 2 * key_count + 1, 1, b"known");
             let expected_partitions = if key_count <= SINGLE_PARTITION_KEYS_MAX as u64 {
                 1
             } else {
-                PARTITIONS
+                PARTITION_COUNT
             };
             assert_eq!(machine.partitions.borrow().len(), expected_partitions);
             if key_count + 2 > SINGLE_PARTITION_KEYS_MAX as u64 {
@@ -436,10 +443,10 @@ mod tests {
             put(&mut machine, 20_001 + index, 3, b"again and again");
         }
         let count_shared = |machine: &KeyValue| {
-            let is_shared = |slot: &&PartitionSlot| matches!(slot, PartitionSlot::Shared(part) if Arc::strong_count(part) > 1);
+            let is_shared = |slot: &&PartitionSlot| matches!(slot, PartitionSlot::Shared(partition) if Arc::strong_count(partition) > 1);
             machine.partitions.borrow().iter().filter(is_shared).count()
         };
-        assert_eq!(count_shared(&machine), PARTITIONS - 1);
+        assert_eq!(count_shared(&machine), PARTITION_COUNT - 1);
         drop(snapshot);
         put(&mut machine, 21_000, 4, b"in place");
         assert_eq!(count_shared(&machine), 0);
@@ -448,16 +455,21 @@ mod tests {
     #[test]
     fn a_long_value_is_shared_with_a_snapshot_until_overwritten() {
         let mut machine = KeyValue::default();
-        let large_value = [7; 2 * LARGE_BYTES];
+        let large_value = [7; 2 * LARGE_VALUE_BYTES];
         put(&mut machine, 1, 1, &large_value);
         let state_at_snapshot = machine.clone();
         let snapshot = machine.snapshot();
-        put(&mut machine, 2, 1, &[8; 3 * LARGE_BYTES]);
+        put(&mut machine, 2, 1, &[8; 3 * LARGE_VALUE_BYTES]);
         let mut restored = KeyValue::default();
         restored.restore(snapshot).expect("it is whole");
         assert_eq!(restored, state_at_snapshot);
         let key = 1u64.to_le_bytes();
-        for value in [&large_value[..], &[9; LARGE_BYTES], b"short", &large_value] {
+        for value in [
+            &large_value[..],
+            &[9; LARGE_VALUE_BYTES],
+            b"short",
+            &large_value,
+        ] {
             put(&mut machine, 3, 1, value);
             assert!(machine.with_entry(&key, |entry| {
                 entry.is_some_and(|entry| entry.value() == value)
@@ -469,14 +481,14 @@ mod tests {
     #[test]
     fn partitions_are_of_similar_size() {
         for key_prefix in ["", "key-", "user/profile/"] {
-            let mut sizes = vec![0; PARTITIONS];
+            let mut keys_per_partition = vec![0; PARTITION_COUNT];
             for number in 0..100_000_u32 {
-                let text = alloc::format!("{key_prefix}{number}");
-                sizes[partition_index(hash(text.as_bytes()), PARTITIONS)] += 1;
+                let key = alloc::format!("{key_prefix}{number}");
+                keys_per_partition[partition_index(hash(key.as_bytes()), PARTITION_COUNT)] += 1;
             }
-            let largest_size = sizes.iter().max().copied().unwrap_or(0);
+            let largest_size = keys_per_partition.iter().max().copied().unwrap_or(0);
             assert!(
-                largest_size < 3 * 100_000 / PARTITIONS,
+                largest_size < 3 * 100_000 / PARTITION_COUNT,
                 "{key_prefix}: {largest_size}"
             );
         }

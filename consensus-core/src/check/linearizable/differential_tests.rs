@@ -59,26 +59,26 @@ fn build_history(
     let mut history = Vec::new();
     for (i, step) in steps.iter().enumerate() {
         let effective_at = 50 + 10 * i as u64;
-        let span = (
+        let span_ms = (
             effective_at - step.ms_before_effect,
             effective_at + step.ms_after_effect,
         );
         let new_value = format!("v{i}");
         let takes_effect = step.outcome_draw != 1;
         let mut entry = match step.kind {
-            0 | 4 | 5 => get(span, version, &value),
+            0 | 4 | 5 => get(span_ms, version, &value),
             1 if has_conditional_writes && step.corruption_amount != 0 => {
-                cas(span, version, &new_value, written(version + 1))
+                cas(span_ms, version, &new_value, written(version + 1))
             }
             2 if has_conditional_writes => {
-                let expected = version + step.corruption_amount;
+                let expected_version = version + step.corruption_amount;
                 if step.corruption_amount == 0 {
-                    cas(span, expected, &new_value, written(version + 1))
+                    cas(span_ms, expected_version, &new_value, written(version + 1))
                 } else {
-                    cas(span, expected, &new_value, mismatch(version))
+                    cas(span_ms, expected_version, &new_value, mismatch(version))
                 }
             }
-            _ => put(span, version + 1, &new_value),
+            _ => put(span_ms, version + 1, &new_value),
         };
         if takes_effect && matches!(entry.outcome, Some(kv::Outcome::Written { .. })) {
             (version, value) = (version + 1, new_value);
@@ -138,8 +138,8 @@ fn config() -> Config {
 
 /// The verdicts of the fast method and of the search. `None` if the history is malformed.
 fn verdicts(history: &[Entry], fast_method: Method) -> Option<(Result<(), String>, bool)> {
-    let keys = group_by_key(history).ok()?;
-    let (_, ops) = keys.first()?;
+    let ops_by_key = group_by_key(history).ok()?;
+    let (_, ops) = ops_by_key.first()?;
     Some(match fast_method {
         Method::Zones => (
             zones::check(ops),
@@ -186,7 +186,7 @@ proptest! {
 fn mutated_histories_include_valid_and_invalid_ones() {
     use proptest::strategy::ValueTree;
     let mut runner = proptest::test_runner::TestRunner::new(config());
-    let mut counts = vec![[0; 2]; 2];
+    let mut verdict_counts = vec![[0; 2]; 2];
     for _ in 0..2_000 {
         let random_steps = steps()
             .new_tree(&mut runner)
@@ -196,33 +196,33 @@ fn mutated_histories_include_valid_and_invalid_ones() {
             let mut history = build_history(&random_steps, i == 1, false);
             corrupt(&mut history, &random_steps);
             if let Some((verdict, _)) = verdicts(&history, fast_method) {
-                counts[i][usize::from(verdict.is_ok())] += 1;
+                verdict_counts[i][usize::from(verdict.is_ok())] += 1;
             }
         }
     }
     assert!(
-        counts.iter().flatten().all(|count| *count > 200),
-        "{counts:?}"
+        verdict_counts.iter().flatten().all(|count| *count > 200),
+        "{verdict_counts:?}"
     );
 }
 
-/// A correct history of `count` operations by `client_count` clients on `key_count` keys.
+/// A correct history of `operation_count` operations by `client_count` clients on `key_count` keys.
 fn large_history(
-    count: usize,
+    operation_count: usize,
     client_count: usize,
     key_count: u64,
     has_conditional_writes: bool,
 ) -> Vec<Entry> {
     use rand::{RngExt, SeedableRng};
     let mut rng = rand_pcg::Pcg64Mcg::seed_from_u64(1);
-    let mut versions = vec![(0u64, Bytes::new()); key_count as usize];
+    let mut key_states = vec![(0u64, Bytes::new()); key_count as usize];
     let step_nanos = 1_000;
-    (0..count)
+    (0..operation_count)
         .map(|i| {
             let effective_at = (i + client_count) as u64 * step_nanos;
-            let max_offset = client_count as u64 * step_nanos / 2;
+            let max_offset_nanos = client_count as u64 * step_nanos / 2;
             let key = rng.random_range(0..key_count);
-            let (version, value) = &mut versions[key as usize];
+            let (version, value) = &mut key_states[key as usize];
             let (position, key_bytes) = (i as u64 + 1, Bytes::from(key.to_string()));
             let (operation, outcome) = if rng.random_bool(0.5) {
                 let (version, value) = (Version(*version), value.clone());
@@ -251,9 +251,9 @@ fn large_history(
             };
             Entry {
                 client: (i % client_count) as u32,
-                invoked: Time::from_nanos(effective_at - rng.random_range(0..max_offset)),
+                invoked: Time::from_nanos(effective_at - rng.random_range(0..max_offset_nanos)),
                 returned: Some(Time::from_nanos(
-                    effective_at + rng.random_range(0..max_offset),
+                    effective_at + rng.random_range(0..max_offset_nanos),
                 )),
                 operation,
                 outcome: Some(outcome),
@@ -280,13 +280,13 @@ fn many_operations_of_512_clients_are_checked_by_witness() {
 }
 
 fn check_large_history(has_conditional_writes: bool) {
-    for keys in [1, 1_000] {
-        let mut history = large_history(OPERATION_COUNT, 512, keys, has_conditional_writes);
+    for key_count in [1, 1_000] {
+        let mut history = large_history(OPERATION_COUNT, 512, key_count, has_conditional_writes);
         let report = assert_linearizable(&history);
         assert_eq!(report.operations, OPERATION_COUNT);
         assert_eq!(
             report.witness as u64,
-            if has_conditional_writes { keys } else { 0 }
+            if has_conditional_writes { key_count } else { 0 }
         );
         // Make a single read stale.
         let last_read_index = history

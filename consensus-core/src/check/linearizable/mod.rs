@@ -45,6 +45,7 @@ pub struct Report {
     /// Number of operations on keys, including those with an unknown outcome.
     pub operations: usize,
     /// Number of operations with an unknown outcome.
+    #[doc(alias = "unknown_outcome_count")]
     pub unknown: usize,
     /// Number of distinct keys.
     pub keys: usize,
@@ -216,7 +217,7 @@ fn abbreviate(value: &[u8]) -> impl fmt::Display + '_ {
 /// unknown outcome constrain nothing: they are counted but otherwise ignored.
 fn group_by_key(entries: &[Entry]) -> Result<Vec<(&Bytes, Vec<Op<'_>>)>, Nonlinearizable> {
     let mut key_indexes: HashMap<&Bytes, usize> = HashMap::new();
-    let mut keys: Vec<(&Bytes, Vec<Op<'_>>)> = Vec::new();
+    let mut ops_by_key: Vec<(&Bytes, Vec<Op<'_>>)> = Vec::new();
     for entry in entries {
         let key = match &entry.operation {
             kv::Operation::Get { key }
@@ -225,16 +226,16 @@ fn group_by_key(entries: &[Entry]) -> Result<Vec<(&Bytes, Vec<Op<'_>>)>, Nonline
             kv::Operation::WhoLeads {} => continue,
         };
         let key_index = *key_indexes.entry(key).or_insert_with(|| {
-            keys.push((key, Vec::new()));
-            keys.len() - 1
+            ops_by_key.push((key, Vec::new()));
+            ops_by_key.len() - 1
         });
         let op = to_op(entry).map_err(|detail| Nonlinearizable {
             key: key.clone(),
             detail,
         })?;
-        keys[key_index].1.push(op);
+        ops_by_key[key_index].1.push(op);
     }
-    Ok(keys)
+    Ok(ops_by_key)
 }
 
 fn to_op(entry: &Entry) -> Result<Op<'_>, String> {

@@ -39,25 +39,26 @@ pub(super) fn check(ops: &[Op<'_>], spec: Spec) -> Result<(), String> {
         is_version_exact: true,
         min_position: 0,
     };
-    let mut visited = HashSet::new();
+    let mut visited_states = HashSet::new();
     let mut stack = vec![(vec![false; ops.len()], initial_register)];
-    while let Some((linearized, register)) = stack.pop() {
+    while let Some((is_linearized, register)) = stack.pop() {
         // The next operation must have been invoked no later than the earliest response among the
         // remaining operations.
         let earliest_return = (0..ops.len())
-            .filter(|i| !linearized[*i])
+            .filter(|i| !is_linearized[*i])
             .map(|i| ops[i].returned)
             .min()
             .unwrap_or(Time::MAX);
         if earliest_return == NO_DEADLINE {
             return Ok(());
         }
-        for i in (0..ops.len()).filter(|i| !linearized[*i] && ops[*i].invoked <= earliest_return) {
+        for i in (0..ops.len()).filter(|i| !is_linearized[*i] && ops[*i].invoked <= earliest_return)
+        {
             if let Some(next_register) = register.apply(ops[i], spec) {
-                let mut linearized = linearized.clone();
-                linearized[i] = true;
-                if visited.insert((linearized.clone(), next_register.clone())) {
-                    stack.push((linearized, next_register));
+                let mut is_linearized = is_linearized.clone();
+                is_linearized[i] = true;
+                if visited_states.insert((is_linearized.clone(), next_register.clone())) {
+                    stack.push((is_linearized, next_register));
                 }
             }
         }
@@ -67,21 +68,21 @@ pub(super) fn check(ops: &[Op<'_>], spec: Spec) -> Result<(), String> {
 
 impl<'a> Register<'a> {
     fn apply(&self, op: &Op<'a>, spec: Spec) -> Option<Self> {
-        let mut next = self.clone();
+        let mut next_register = self.clone();
         match op.effect {
             Effect::Read {
                 version,
                 value,
                 position,
             } if spec == Spec::Versions => {
-                next.observe_version(version)?;
+                next_register.observe_version(version)?;
                 let value_matches = match (value, self.value) {
                     (None, _) => true,
                     (Some(read_value), None) => read_value.is_empty(),
                     (Some(read_value), Some(value)) => read_value == value,
                 };
                 (value_matches && position >= self.min_position).then_some(())?;
-                next.min_position = position;
+                next_register.min_position = position;
             }
             Effect::Read { version: 0, .. } => self.value.is_none().then_some(())?,
             Effect::Read { value, .. } => (self.value == value).then_some(())?,
@@ -91,15 +92,15 @@ impl<'a> Register<'a> {
                 result,
             } => {
                 if spec == Spec::Versions {
-                    if let Some(expected) = expected {
-                        next.observe_version(expected)?;
+                    if let Some(expected_version) = expected {
+                        next_register.observe_version(expected_version)?;
                     }
-                    next.write(result)?;
+                    next_register.write(result)?;
                 }
-                next.value = Some(value);
+                next_register.value = Some(value);
             }
         }
-        Some(next)
+        Some(next_register)
     }
 
     /// Observes that the current version is `version`. Returns `None` if that is impossible.

@@ -52,10 +52,10 @@ fn put_operation(value: &str) -> kv::Operation {
     }
 }
 
-fn cas_operation(expected: u64, value: &str) -> kv::Operation {
+fn cas_operation(expected_version: u64, value: &str) -> kv::Operation {
     kv::Operation::CompareAndSet {
         key: KEY,
-        expected: Version(expected),
+        expected: Version(expected_version),
         value: Bytes::copy_from_slice(value.as_bytes()),
     }
 }
@@ -64,8 +64,13 @@ pub(super) fn put(span_ms: (u64, u64), version: u64, value: &str) -> Entry {
     entry(span_ms, put_operation(value), written(version))
 }
 
-pub(super) fn cas(span_ms: (u64, u64), expected: u64, value: &str, outcome: kv::Outcome) -> Entry {
-    entry(span_ms, cas_operation(expected, value), outcome)
+pub(super) fn cas(
+    span_ms: (u64, u64),
+    expected_version: u64,
+    value: &str,
+    outcome: kv::Outcome,
+) -> Entry {
+    entry(span_ms, cas_operation(expected_version, value), outcome)
 }
 
 fn unknown_entry(invoked_ms: u64, operation: kv::Operation) -> Entry {

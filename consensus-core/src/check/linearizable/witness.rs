@@ -61,9 +61,9 @@ fn group_by_version<'a, 'b>(
                 if result.version == 0 {
                     return Err(format!("{op}, which is before the first"));
                 }
-                let version = versions.entry(result.version).or_default();
-                if let Some(other) = version.write.replace(op) {
-                    return Err(format!("{op} and {other}: one version, two writes"));
+                let version_ops = versions.entry(result.version).or_default();
+                if let Some(other_write) = version_ops.write.replace(op) {
+                    return Err(format!("{op} and {other_write}: one version, two writes"));
                 }
                 if let Some(expected) = expected {
                     versions.entry(expected).or_default();
@@ -75,8 +75,8 @@ fn group_by_version<'a, 'b>(
 }
 
 /// The value of a version that has no acknowledged write, if a client read it.
-fn observed_value<'b>(version: &VersionOps<'_, 'b>) -> Option<&'b Bytes> {
-    version.reads.iter().find_map(|read| match read.effect {
+fn observed_value<'b>(version_ops: &VersionOps<'_, 'b>) -> Option<&'b Bytes> {
+    version_ops.reads.iter().find_map(|read| match read.effect {
         Effect::Read { value, .. } => value,
         Effect::Write { .. } => None,
     })
@@ -87,25 +87,25 @@ fn identify_writers<'a, 'b>(
     versions: &mut Versions<'a, 'b>,
     unknown_writes: &mut Vec<&'a Op<'b>>,
 ) -> Result<(), String> {
-    let mut by_value: HashMap<&Bytes, &'a Op<'b>> = HashMap::new();
+    let mut unknown_writes_by_value: HashMap<&Bytes, &'a Op<'b>> = HashMap::new();
     for op in unknown_writes.iter() {
         if let Effect::Write { value, .. } = op.effect {
-            by_value.insert(value, op);
+            unknown_writes_by_value.insert(value, op);
         }
     }
     let mut implied_versions = Vec::new();
-    for (version_number, version) in versions.iter_mut().skip(1) {
-        if version.write.is_some() {
+    for (version_number, version_ops) in versions.iter_mut().skip(1) {
+        if version_ops.write.is_some() {
             continue;
         }
-        let Some(value) = observed_value(version) else {
+        let Some(value) = observed_value(version_ops) else {
             continue;
         };
-        let Some(op) = by_value.remove(value) else {
-            let read = version.reads[0];
+        let Some(op) = unknown_writes_by_value.remove(value) else {
+            let read = version_ops.reads[0];
             return Err(format!("{read}, which nobody wrote as v{version_number}"));
         };
-        version.write = Some(op);
+        version_ops.write = Some(op);
         if let Effect::Write {
             expected: Some(expected),
             ..
@@ -118,7 +118,7 @@ fn identify_writers<'a, 'b>(
         versions.entry(version).or_default();
     }
     unknown_writes.retain(|op| match op.effect {
-        Effect::Write { value, .. } => by_value.contains_key(value),
+        Effect::Write { value, .. } => unknown_writes_by_value.contains_key(value),
         Effect::Read { .. } => false,
     });
     Ok(())
@@ -149,14 +149,14 @@ fn choose_writers<'a, 'b>(
     let mut blind_writes = blind_writes.into_iter().peekable();
     let deadlines = deadlines(versions);
     let mut previous_version = 0;
-    for ((version_number, version), deadline) in versions.iter_mut().zip(deadlines) {
-        if *version_number > 0 && version.write.is_none() {
-            version.write = conditional_writes
+    for ((version_number, version_ops), deadline) in versions.iter_mut().zip(deadlines) {
+        if *version_number > 0 && version_ops.write.is_none() {
+            version_ops.write = conditional_writes
                 .get(&previous_version)
                 .filter(|op| op.invoked <= deadline)
                 .copied()
                 .or_else(|| blind_writes.next_if(|op| op.invoked <= deadline));
-            if version.write.is_none() {
+            if version_ops.write.is_none() {
                 return Err(format!(
                     "version {version_number} is seen, and nobody wrote it"
                 ));
@@ -169,14 +169,16 @@ fn choose_writers<'a, 'b>(
 
 /// For each version, the earliest response to any operation on that version or a later one.
 fn deadlines(versions: &Versions<'_, '_>) -> Vec<Time> {
-    let mut earliest = Time::MAX;
+    let mut earliest_return = Time::MAX;
     let mut deadlines: Vec<_> = versions
         .values()
         .rev()
-        .map(|version| {
-            let ops = version.write.iter().chain(&version.reads);
-            earliest = ops.fold(earliest, |earliest, op| earliest.min(op.returned));
-            earliest
+        .map(|version_ops| {
+            let ops = version_ops.write.iter().chain(&version_ops.reads);
+            earliest_return = ops.fold(earliest_return, |earliest_return, op| {
+                earliest_return.min(op.returned)
+            });
+            earliest_return
         })
         .collect();
     deadlines.reverse();
@@ -186,9 +188,9 @@ fn deadlines(versions: &Versions<'_, '_>) -> Vec<Time> {
 fn replay(versions: &Versions<'_, '_>) -> Result<(), String> {
     let mut order = ReplayOrder::default();
     let mut previous_version = 0;
-    for (version_number, version) in versions {
+    for (version_number, version_ops) in versions {
         let mut value: Option<&Bytes> = None;
-        if let Some(op) = version.write {
+        if let Some(op) = version_ops.write {
             order.write(op)?;
             if let Effect::Write {
                 value: written_value,
@@ -204,7 +206,7 @@ fn replay(versions: &Versions<'_, '_>) -> Result<(), String> {
                 value = Some(written_value);
             }
         }
-        let mut reads = version.reads.clone();
+        let mut reads = version_ops.reads.clone();
         reads.sort_by_key(|read| (position(read), read.invoked));
         for read in &reads {
             order.read(read)?;
@@ -233,7 +235,7 @@ fn position(op: &Op<'_>) -> Option<u64> {
 #[derive(Default)]
 struct ReplayOrder<'a, 'b> {
     /// The replayed operation with the latest invocation.
-    latest_invoked: Option<&'a Op<'b>>,
+    last_invoked_op: Option<&'a Op<'b>>,
     /// The lowest position that is still possible.
     min_position: u64,
 }
@@ -264,16 +266,16 @@ impl<'a, 'b> ReplayOrder<'a, 'b> {
     }
 
     fn append_in_real_time_order(&mut self, op: &'a Op<'b>) -> Result<(), String> {
-        if let Some(latest_invoked) = self.latest_invoked
-            && op.precedes(latest_invoked)
+        if let Some(last_invoked_op) = self.last_invoked_op
+            && op.precedes(last_invoked_op)
         {
-            return Err(format!("{op}, but claims to come after {latest_invoked}"));
+            return Err(format!("{op}, but claims to come after {last_invoked_op}"));
         }
         if self
-            .latest_invoked
-            .is_none_or(|latest_invoked| op.invoked > latest_invoked.invoked)
+            .last_invoked_op
+            .is_none_or(|last_invoked_op| op.invoked > last_invoked_op.invoked)
         {
-            self.latest_invoked = Some(op);
+            self.last_invoked_op = Some(op);
         }
         Ok(())
     }

@@ -27,20 +27,20 @@ struct Cluster<'a, 'b> {
     /// `None` for the initial value, which is written before every operation.
     write: Option<&'a Op<'b>>,
     /// The operation that returned first. `None` for the initial value's write.
-    first_returned: Option<&'a Op<'b>>,
-    last_invoked: &'a Op<'b>,
+    first_returned_op: Option<&'a Op<'b>>,
+    last_invoked_op: &'a Op<'b>,
     was_read: bool,
 }
 
 impl Cluster<'_, '_> {
     /// The time of the earliest response. `None` sorts before every time.
     fn first_return(&self) -> Option<Time> {
-        self.first_returned.map(|op| op.returned)
+        self.first_returned_op.map(|op| op.returned)
     }
 
     /// The time of the latest invocation.
     fn last_invocation(&self) -> Time {
-        self.last_invoked.invoked
+        self.last_invoked_op.invoked
     }
 
     fn is_forward(&self) -> bool {
@@ -63,15 +63,15 @@ pub(super) fn check(ops: &[Op<'_>]) -> Result<(), String> {
             return Err(describe_conflict(&pair[0], &pair[1]));
         }
     }
-    for inner in &backward_zones {
+    for backward_zone in &backward_zones {
         let next_index = forward_zones
-            .partition_point(|zone| zone.first_return() < Some(inner.last_invocation()));
+            .partition_point(|zone| zone.first_return() < Some(backward_zone.last_invocation()));
         // The forward zones are known to be disjoint here, so only the last one that starts before
         // this zone can contain it.
-        if let Some(outer) = next_index.checked_sub(1).map(|last| &forward_zones[last])
-            && inner.first_return() < Some(outer.last_invocation())
+        if let Some(forward_zone) = next_index.checked_sub(1).map(|index| &forward_zones[index])
+            && backward_zone.first_return() < Some(forward_zone.last_invocation())
         {
-            return Err(describe_conflict(outer, inner));
+            return Err(describe_conflict(forward_zone, backward_zone));
         }
     }
     Ok(())
@@ -79,14 +79,14 @@ pub(super) fn check(ops: &[Op<'_>]) -> Result<(), String> {
 
 fn clusters<'a, 'b>(ops: &'a [Op<'b>]) -> Result<Vec<Cluster<'a, 'b>>, String> {
     let mut clusters = Vec::new();
-    let mut by_value = HashMap::with_capacity(ops.len());
+    let mut cluster_index_by_value = HashMap::with_capacity(ops.len());
     for op in ops {
         if let Effect::Write { value, .. } = op.effect {
-            by_value.insert(value, clusters.len());
+            cluster_index_by_value.insert(value, clusters.len());
             clusters.push(Cluster {
                 write: Some(op),
-                first_returned: Some(op),
-                last_invoked: op,
+                first_returned_op: Some(op),
+                last_invoked_op: op,
                 was_read: false,
             });
         }
@@ -99,16 +99,16 @@ fn clusters<'a, 'b>(ops: &'a [Op<'b>]) -> Result<Vec<Cluster<'a, 'b>>, String> {
         if version == 0 {
             let cluster = initial_cluster.get_or_insert(Cluster {
                 write: None,
-                first_returned: None,
-                last_invoked: op,
+                first_returned_op: None,
+                last_invoked_op: op,
                 was_read: true,
             });
-            if op.invoked > cluster.last_invoked.invoked {
-                cluster.last_invoked = op;
+            if op.invoked > cluster.last_invoked_op.invoked {
+                cluster.last_invoked_op = op;
             }
             continue;
         }
-        let Some(cluster_index) = value.and_then(|value| by_value.get(value)) else {
+        let Some(cluster_index) = value.and_then(|value| cluster_index_by_value.get(value)) else {
             return Err(format!("{op}, which nobody ever wrote"));
         };
         add_read(&mut clusters[*cluster_index], op)?;
@@ -125,25 +125,28 @@ fn add_read<'a, 'b>(cluster: &mut Cluster<'a, 'b>, read: &'a Op<'b>) -> Result<(
         return Err(format!("{read} from the future: {write}"));
     }
     if Some(read.returned) < cluster.first_return() {
-        cluster.first_returned = Some(read);
+        cluster.first_returned_op = Some(read);
     }
     if read.invoked > cluster.last_invocation() {
-        cluster.last_invoked = read;
+        cluster.last_invoked_op = read;
     }
     Ok(())
 }
 
-fn describe_conflict(first: &Cluster<'_, '_>, other: &Cluster<'_, '_>) -> String {
-    let describe_cluster = |cluster: &Cluster<'_, '_>| match cluster.first_returned {
-        Some(first_returned) if core::ptr::eq(first_returned, cluster.last_invoked) => {
-            format!("{first_returned}")
+fn describe_conflict(
+    held_cluster: &Cluster<'_, '_>,
+    conflicting_cluster: &Cluster<'_, '_>,
+) -> String {
+    let describe_cluster = |cluster: &Cluster<'_, '_>| match cluster.first_returned_op {
+        Some(first_returned_op) if core::ptr::eq(first_returned_op, cluster.last_invoked_op) => {
+            format!("{first_returned_op}")
         }
-        Some(first_returned) => format!("{first_returned} until {}", cluster.last_invoked),
-        None => format!("nothing is written until {}", cluster.last_invoked),
+        Some(first_returned_op) => format!("{first_returned_op} until {}", cluster.last_invoked_op),
+        None => format!("nothing is written until {}", cluster.last_invoked_op),
     };
     format!(
         "{}; but within that time {}",
-        describe_cluster(first),
-        describe_cluster(other)
+        describe_cluster(held_cluster),
+        describe_cluster(conflicting_cluster)
     )
 }
