@@ -162,9 +162,11 @@ pub enum Event {
         /// The instance of the proposal.
         instance: Instance,
         /// The newest version known to have been proposed.
+        #[doc(alias = "newest_version")]
         by: Version,
         /// Whether the proposed value was sent to acceptors. If so, it may have been chosen. If
         /// not, it was definitely not chosen.
+        #[doc(alias = "was_sent_to_acceptors")]
         offered: bool,
     },
     /// The configured number of attempts is exhausted, and the outcome is unknown: another node may
@@ -189,6 +191,7 @@ pub enum Reason {
     /// Too many requests are in flight on this node. Retry later.
     Busy,
     /// A hostile peer has exhausted the ballot numbers. Do not retry on this node.
+    #[doc(alias = "BallotsExhausted")]
     Exhausted,
     /// Version zero cannot be proposed.
     NoSuchVersion,

@@ -34,12 +34,16 @@ pub struct LogView {
     /// The newest epoch in which the node participates.
     pub epoch: Epoch,
     /// Index of the last entry.
+    #[doc(alias = "last_index")]
     pub last: Index,
     /// Highest index that the node knows to be committed.
+    #[doc(alias = "commit_index")]
     pub commit: Index,
     /// Index of the last compacted entry, which a snapshot covers.
+    #[doc(alias = "compacted_index")]
     pub base: Index,
     /// Bytes of entries in memory.
+    #[doc(alias = "memory_bytes")]
     pub bytes: usize,
     /// On a leader: the progress of all other members.
     pub peers: Vec<PeerView>,
@@ -51,14 +55,18 @@ pub struct PeerView {
     /// The node.
     pub node: NodeId,
     /// Highest index known to be durable on the peer.
+    #[doc(alias = "match_index")]
     pub matched: Index,
     /// Index of the next entry to send.
+    #[doc(alias = "next_index")]
     pub next: Index,
     /// Whether the leader is sending a snapshot, because the entries that the peer needs are
     /// compacted.
+    #[doc(alias = "is_sending_snapshot")]
     pub snapshot: bool,
     /// Whether the leader has heard from the peer recently. `None` if the protocol does not track
     /// it.
+    #[doc(alias = "recent_active")]
     pub active: Option<bool>,
 }
 

@@ -32,8 +32,8 @@ pub trait Outlet<M, E> {
     }
     /// Delivers `event` to the application.
     fn event(&mut self, event: E);
-    /// Allows the log to delete the records before `before`.
-    fn release(&mut self, before: Lsn);
+    /// Allows the log to delete the records before `before_lsn`.
+    fn release(&mut self, before_lsn: Lsn);
 }
 
 /// The held output of one batch. It waits until `required_lsn` is durable. The other fields
@@ -56,17 +56,17 @@ struct HeldBatch {
 pub struct Gate {
     durable: Lsn,
     held_batches: VecDeque<HeldBatch>,
-    /// Pairs `(required_lsn, before)`: once `required_lsn` is durable, the records before
-    /// `before` may be deleted.
+    /// Pairs `(required_lsn, before_lsn)`: once `required_lsn` is durable, the records before
+    /// `before_lsn` may be deleted.
     pending_releases: VecDeque<(Lsn, Lsn)>,
 }
 
 impl Gate {
-    /// Creates a gate. `durable` must be the value passed to [`Effects::new`].
+    /// Creates a gate. `durable_lsn` must be the value passed to [`Effects::new`].
     #[must_use]
-    pub const fn new(durable: Lsn) -> Self {
+    pub const fn new(durable_lsn: Lsn) -> Self {
         Self {
-            durable,
+            durable: durable_lsn,
             held_batches: VecDeque::new(),
             pending_releases: VecDeque::new(),
         }
@@ -75,6 +75,7 @@ impl Gate {
     /// The highest LSN that has been reported durable to this gate.
     #[inline]
     #[must_use]
+    #[doc(alias = "durable_lsn")]
     pub const fn durable(&self) -> Lsn {
         self.durable
     }
@@ -118,11 +119,12 @@ impl Gate {
             self.hold(effects, outlet);
         }
         // Compare with `last_lsn`, not `forced_lsn`: a release also waits for lazy records.
-        if let Some(before) = effects.release_before.take() {
+        if let Some(before_lsn) = effects.release_before.take() {
             if effects.last_lsn <= self.durable {
-                outlet.release(before);
+                outlet.release(before_lsn);
             } else {
-                self.pending_releases.push_back((effects.last_lsn, before));
+                self.pending_releases
+                    .push_back((effects.last_lsn, before_lsn));
             }
         }
     }
@@ -151,7 +153,7 @@ impl Gate {
         let (messages_end, events_end) = self
             .held_batches
             .back()
-            .map_or((0, 0), |m| (m.messages_end, m.events_end));
+            .map_or((0, 0), |batch| (batch.messages_end, batch.events_end));
         if (messages_end, events_end) != (effects.held_messages.len(), effects.events.len()) {
             self.held_batches.push_back(HeldBatch {
                 required_lsn: effects.forced_lsn,
@@ -175,32 +177,32 @@ impl Gate {
         }
     }
 
-    /// Reports that all records up to `durable` are durable, and delivers the output that was
+    /// Reports that all records up to `durable_lsn` are durable, and delivers the output that was
     /// waiting for them. Call this before notifying the protocol, which may then immediately claim
     /// an [`Early::Authority`] based on these records.
     ///
     /// # Panics
-    /// If `durable` is lower than in an earlier call.
+    /// If `durable_lsn` is lower than in an earlier call.
     #[inline]
     pub fn open<P: Protocol>(
         &mut self,
-        durable: Lsn,
+        durable_lsn: Lsn,
         effects: &mut Effects<P>,
         outlet: &mut impl Outlet<P::Message, P::Event>,
     ) {
         assert!(
-            durable >= self.durable,
-            "the disk went back from {} to {durable}",
+            durable_lsn >= self.durable,
+            "the disk went back from {} to {durable_lsn}",
             self.durable
         );
-        self.durable = durable;
-        effects.durable_lsn = durable;
+        self.durable = durable_lsn;
+        effects.durable_lsn = durable_lsn;
         self.deliver_durable_batches(effects, outlet);
-        while let Some((required_lsn, before)) = self.pending_releases.front().copied()
-            && required_lsn <= durable
+        while let Some((required_lsn, before_lsn)) = self.pending_releases.front().copied()
+            && required_lsn <= durable_lsn
         {
             self.pending_releases.pop_front();
-            outlet.release(before);
+            outlet.release(before_lsn);
         }
     }
 
@@ -228,7 +230,7 @@ impl Gate {
             effects
                 .held_messages
                 .drain(..last_durable_batch.messages_end)
-                .for_each(|(to, m)| outlet.message(to, m));
+                .for_each(|(to, message)| outlet.message(to, message));
             effects
                 .events
                 .drain(..last_durable_batch.events_end)
@@ -253,13 +255,16 @@ impl Gate {
                 batch.events_end,
             )
         });
-        let pending_releases = self.pending_releases.iter().map(|(required_lsn, before)| {
-            (
-                required_lsn.beyond(self.durable),
-                usize::MAX,
-                before.beyond(self.durable) as usize,
-            )
-        });
+        let pending_releases = self
+            .pending_releases
+            .iter()
+            .map(|(required_lsn, before_lsn)| {
+                (
+                    required_lsn.beyond(self.durable),
+                    usize::MAX,
+                    before_lsn.beyond(self.durable) as usize,
+                )
+            });
         held_batches.chain(pending_releases)
     }
 }

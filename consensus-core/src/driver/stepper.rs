@@ -46,6 +46,7 @@ impl<P: Protocol> Stepper<P> {
     /// The highest durable LSN.
     #[inline]
     #[must_use]
+    #[doc(alias = "durable_lsn")]
     pub const fn durable(&self) -> Lsn {
         self.gate.durable()
     }
@@ -79,15 +80,16 @@ impl<P: Protocol> Stepper<P> {
         self.gate.admit(&mut self.effects, outlet);
     }
 
-    /// Steps with a synchronous disk. Passes every record and its LSN to `write`, reports the
+    /// Steps with a synchronous disk. Passes every record and its LSN to `write_record`, reports the
     /// records durable to the protocol, and repeats until a step writes no record.
+    #[doc(alias = "step_until_durable")]
     pub fn settle(
         &mut self,
         protocol: &mut P,
         now: Time,
         inputs: impl IntoIterator<Item = Input<P>>,
         outlet: &mut impl Outlet<P::Message, P::Event>,
-        mut write: impl FnMut(Lsn, P::Record),
+        mut write_record: impl FnMut(Lsn, P::Record),
     ) {
         self.step(protocol, now, inputs, outlet);
         loop {
@@ -97,7 +99,7 @@ impl<P: Protocol> Stepper<P> {
             }
             let first_lsn = last_lsn.0 + 1 - records.len() as u64;
             for (lsn, record) in (first_lsn..).zip(records) {
-                write(Lsn(lsn), record);
+                write_record(Lsn(lsn), record);
             }
             self.step(protocol, now, [Input::Durable(last_lsn)], outlet);
         }

@@ -63,12 +63,12 @@ impl<T, D: Default> Default for TimerQueue<T, D> {
 
 impl<T: Copy + Ord, D: Deadlines<T>> TimerQueue<T, D> {
     pub(crate) fn set(&mut self, timer: T, deadline: Time) {
-        let previous = self.deadlines.insert(timer, deadline);
+        let previous_deadline = self.deadlines.insert(timer, deadline);
         // A postponed timer keeps its entry, because it is usually cancelled before it is due.
-        if previous.is_none_or(|previous| deadline < previous) {
+        if previous_deadline.is_none_or(|previous_deadline| deadline < previous_deadline) {
             self.heap.push(Reverse((deadline, timer)));
         }
-        if previous.is_some() {
+        if previous_deadline.is_some() {
             self.drop_stale(timer);
         }
     }
@@ -88,7 +88,7 @@ impl<T: Copy + Ord, D: Deadlines<T>> TimerQueue<T, D> {
         if self
             .heap
             .peek()
-            .is_none_or(|Reverse((_, top))| *top != changed_timer)
+            .is_none_or(|Reverse((_, top_timer))| *top_timer != changed_timer)
         {
             return;
         }
@@ -153,12 +153,14 @@ impl<T: Copy + Ord> Timers<T> {
 
     /// The earliest deadline.
     #[must_use]
+    #[doc(alias = "next_deadline")]
     pub fn next(&self) -> Option<Time> {
         self.queue.next()
     }
 
     /// Removes and returns the earliest timer that has expired by `now`. Ties are broken by timer
     /// name.
+    #[doc(alias = "pop_expired")]
     pub fn pop(&mut self, now: Time) -> Option<T> {
         self.queue.pop(now)
     }
@@ -188,25 +190,25 @@ mod tests {
         ) {
             let (mut timers, mut expected_timers) = (Timers::default(), Vec::new());
             let mut hashed_timers = TimerQueue::<u8>::default();
-            for (operation_kind, timer, moment) in steps {
-                let moment = Time::from_nanos(moment);
+            for (operation_kind, timer, time) in steps {
+                let time = Time::from_nanos(time);
                 if operation_kind == 0 {
-                    let is_due = expected_timers.first().is_some_and(|(first, _)| *first <= moment);
-                    prop_assert_eq!(hashed_timers.pop(moment), is_due.then(|| expected_timers[0].1));
-                    prop_assert_eq!(timers.pop(moment), is_due.then(|| expected_timers.remove(0).1));
+                    let is_due = expected_timers.first().is_some_and(|(first_deadline, _)| *first_deadline <= time);
+                    prop_assert_eq!(hashed_timers.pop(time), is_due.then(|| expected_timers[0].1));
+                    prop_assert_eq!(timers.pop(time), is_due.then(|| expected_timers.remove(0).1));
                 } else {
-                    expected_timers.retain(|(_, other)| *other != timer);
+                    expected_timers.retain(|(_, other_timer)| *other_timer != timer);
                     if operation_kind == 1 {
                         timers.cancel(timer);
                         hashed_timers.cancel(timer);
                     } else {
-                        timers.set(timer, moment);
-                        hashed_timers.set(timer, moment);
-                        expected_timers.push((moment, timer));
+                        timers.set(timer, time);
+                        hashed_timers.set(timer, time);
+                        expected_timers.push((time, timer));
                         expected_timers.sort_unstable();
                     }
                 }
-                prop_assert_eq!(timers.next(), expected_timers.first().map(|(moment, _)| *moment));
+                prop_assert_eq!(timers.next(), expected_timers.first().map(|(time, _)| *time));
                 prop_assert_eq!(&timers.iter().collect::<Vec<_>>(), &expected_timers);
                 prop_assert!(timers.queue.heap.len() <= 2 * expected_timers.len() + 2);
             }

@@ -134,6 +134,7 @@ impl FaultKind {
     ///
     /// # Errors
     /// If a word is not in [`FaultKind::ALL`].
+    #[doc(alias = "parse_list")]
     pub fn list(text: &str) -> Result<Vec<Self>, FaultError> {
         text.split(',').map(|word| word.trim().parse()).collect()
     }
@@ -192,6 +193,7 @@ pub struct Rate(pub u32);
 
 /// The part of a log to corrupt.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[doc(alias = "LogRegion")]
 pub enum Part {
     /// The header of the first segment.
     Head,
@@ -246,6 +248,7 @@ pub enum Fault {
     /// The clock gains `by` per second of real time, or loses it if `behind`.
     Skew {
         target: Target,
+        #[doc(alias = "drift_per_second")]
         by: Duration,
         behind: bool,
     },
@@ -289,6 +292,7 @@ pub struct FaultSpec {
     /// When the fault starts.
     pub when: When,
     /// How long the fault lasts. `None` means indefinitely.
+    #[doc(alias = "duration")]
     pub lasting: Option<Duration>,
 }
 
@@ -297,7 +301,7 @@ pub struct FaultSpec {
 #[non_exhaustive]
 pub enum FaultError {
     /// The first word is not a fault kind.
-    #[error("`{0}` is not a kind of fault; choose from {known}", known = known_kinds())]
+    #[error("`{0}` is not a kind of fault; choose from {known}", known = known_kinds_text())]
     UnknownKind(String),
     /// The target is neither a node ID nor a role.
     #[error(
@@ -313,6 +317,7 @@ pub enum FaultError {
         /// The fault kind.
         kind: FaultKind,
         /// An example of valid arguments.
+        #[doc(alias = "example")]
         shape: &'static str,
     },
     /// An invalid duration.
@@ -326,9 +331,9 @@ pub enum FaultError {
     Rate(String),
 }
 
-fn known_kinds() -> String {
-    let words: Vec<_> = FaultKind::ALL.iter().map(|kind| kind.word()).collect();
-    words.join(", ")
+fn known_kinds_text() -> String {
+    let keywords: Vec<_> = FaultKind::ALL.iter().map(|kind| kind.word()).collect();
+    keywords.join(", ")
 }
 
 impl Fault {

@@ -22,23 +22,24 @@ impl FromStr for FaultSpec {
         };
         let kind: FaultKind = keyword.trim().parse()?;
         let fault = parse_fault(kind, arguments.trim())?;
-        let (when, length) =
-            match schedule.map(|schedule| schedule.split_once('+').unwrap_or((schedule, ""))) {
-                None => (When::Start, None),
-                Some((start, length)) => {
-                    let accepts_ordinal = matches!(kind, FaultKind::Eio | FaultKind::Enospc);
-                    let when = match start.trim().parse() {
-                        Ok(n) if accepts_ordinal && n > 0 => When::Nth(n),
-                        _ => When::At(duration(start)?),
-                    };
-                    let length = (!length.is_empty()).then(|| duration(length));
-                    (when, length.transpose()?)
-                }
-            };
+        let (when, fault_duration) = match schedule
+            .map(|schedule| schedule.split_once('+').unwrap_or((schedule, "")))
+        {
+            None => (When::Start, None),
+            Some((start_text, fault_duration)) => {
+                let accepts_ordinal = matches!(kind, FaultKind::Eio | FaultKind::Enospc);
+                let when = match start_text.trim().parse() {
+                    Ok(ordinal) if accepts_ordinal && ordinal > 0 => When::Nth(ordinal),
+                    _ => When::At(duration(start_text)?),
+                };
+                let fault_duration = (!fault_duration.is_empty()).then(|| duration(fault_duration));
+                (when, fault_duration.transpose()?)
+            }
+        };
         Ok(Self {
             fault,
             when,
-            lasting: length,
+            lasting: fault_duration,
         })
     }
 }
@@ -108,15 +109,15 @@ fn parse_fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
         FaultKind::Torn => Fault::Torn(parse_target("torn:2")?),
         FaultKind::Lost => Fault::Lost(parse_target("lost:2")?),
         FaultKind::Rot => {
-            let (target, part) = text.split_once('/').unwrap_or((text, "middle"));
-            let part = match part {
+            let (target, log_part) = text.split_once('/').unwrap_or((text, "middle"));
+            let log_part = match log_part {
                 "head" => Part::Head,
                 "middle" => Part::Middle,
                 "tail" => Part::Tail,
                 "hardstate" => Part::HardState,
                 _ => return Err(bad_arguments("rot:2/head, middle, tail or hardstate")),
             };
-            Fault::Rot(target.parse()?, part)
+            Fault::Rot(target.parse()?, log_part)
         }
         FaultKind::Misdirect => Fault::Misdirect(parse_target("misdirect:2")?),
         FaultKind::Eio => Fault::Eio(parse_target("eio:2@7")?),
@@ -169,33 +170,35 @@ fn parse_skew(text: &str) -> Option<Result<Fault, FaultError>> {
 ///
 /// # Errors
 /// If the text has none of these forms.
+#[doc(alias = "parse_duration")]
 pub fn duration(text: &str) -> Result<Duration, FaultError> {
     let text = text.trim();
-    let parsed = match text.strip_suffix('m') {
+    let parse_result = match text.strip_suffix('m') {
         Some(minutes) => quantity::duration(&format!("{minutes}min")),
         None => quantity::duration(text),
     };
-    parsed.map_err(|_| FaultError::Duration(text.to_string()))
+    parse_result.map_err(|_| FaultError::Duration(text.to_string()))
 }
 
 /// Parses a rate such as `5%` or `0.05`.
 ///
 /// # Errors
 /// If the text has neither form, or exceeds 100%.
+#[doc(alias = "parse_rate")]
 pub fn rate(text: &str) -> Result<Rate, FaultError> {
-    let value = match text.strip_suffix('%') {
+    let parsed_millionths = match text.strip_suffix('%') {
         Some(percent) => parse_decimal(percent, 10_000),
         None => parse_decimal(text, 1_000_000),
     };
-    match value {
+    match parsed_millionths {
         Some(millionths) if millionths <= 1_000_000 => Ok(Rate(millionths as u32)),
         _ => Err(FaultError::Rate(text.to_string())),
     }
 }
 
-/// Parses a decimal number and multiplies it by `unit`. Avoids floating point, so that the result
+/// Parses a decimal number and multiplies it by `multiplier`. Avoids floating point, so that the result
 /// is the same on every machine.
-fn parse_decimal(text: &str, unit: u64) -> Option<u64> {
+fn parse_decimal(text: &str, multiplier: u64) -> Option<u64> {
     let (integer, fraction) = text.split_once('.').unwrap_or((text, ""));
     if integer.is_empty() && fraction.is_empty() {
         return None;
@@ -206,8 +209,8 @@ fn parse_decimal(text: &str, unit: u64) -> Option<u64> {
         _ => None,
     };
     let scale = 10u64.checked_pow(u32::try_from(fraction.len()).ok()?)?;
-    let fraction = u128::from(parse_digits(fraction)?) * u128::from(unit) / u128::from(scale);
+    let fraction = u128::from(parse_digits(fraction)?) * u128::from(multiplier) / u128::from(scale);
     parse_digits(integer)?
-        .checked_mul(unit)?
+        .checked_mul(multiplier)?
         .checked_add(u64::try_from(fraction).ok()?)
 }

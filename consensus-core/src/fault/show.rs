@@ -54,12 +54,16 @@ impl fmt::Display for Fault {
             Self::Cut(a, b) => write!(f, ":{a}-{b}"),
             Self::Chain | Self::Powerloss => Ok(()),
             Self::Slow(target, factor) => write!(f, ":{target}×{factor}"),
-            Self::Skew { target, by, behind } => {
+            Self::Skew {
+                target,
+                by: drift,
+                behind,
+            } => {
                 write!(
                     f,
                     ":{target}{}{}",
                     if *behind { '-' } else { '+' },
-                    DisplayDuration(*by)
+                    DisplayDuration(*drift)
                 )
             }
             Self::Rot(target, part) => write!(
@@ -97,7 +101,7 @@ impl fmt::Display for FaultSpec {
         match self.when {
             When::Start => {}
             When::At(start) => write!(f, "@{}", DisplayDuration(start))?,
-            When::Nth(n) => write!(f, "@{n}")?,
+            When::Nth(ordinal) => write!(f, "@{ordinal}")?,
         }
         match self.lasting {
             Some(duration) => write!(f, "+{}", DisplayDuration(duration)),

@@ -7,13 +7,14 @@ use core::mem;
 const RUNS_FREED_PER_BATCH: usize = 4;
 /// Under load, up to this many consecutive batches append no run, because they only report a
 /// commit.
-const IDLE_BATCHES: u8 = 2;
+const BATCHES_BEFORE_IDLE: u8 = 2;
 
 /// Runs that a log has dropped but not yet freed. Freeing 400,000 single-command runs in one go
 /// takes 90 ms, and a snapshot may drop millions, which is long enough to trigger an election.
 /// Instead, one run is freed for each appended run, which reuses the memory immediately. While
 /// nothing is appended, a few runs are freed per batch.
 #[derive(Clone, Debug)]
+#[doc(alias = "DeferredDropQueue")]
 pub struct Spent<R> {
     runs: VecDeque<R>,
     /// Number of batches since the last append.
@@ -36,34 +37,36 @@ impl<R> Spent<R> {
         }
     }
 
-    /// Moves the oldest `count` of `runs` into this queue. `total_bytes` is the total size of `runs`.
+    /// Moves the oldest `drop_count` of `runs` into this queue. `total_bytes` is the total size of `runs`.
     /// Returns the size of the runs that remain.
     ///
     /// Sums either the removed or the remaining runs, whichever are fewer. They were written long
     /// ago, and a cache miss on each costs more than appending it did.
+    #[doc(alias = "take_oldest")]
     pub fn take(
         &mut self,
         runs: &mut VecDeque<R>,
-        count: usize,
+        drop_count: usize,
         total_bytes: usize,
         bytes_of: impl Fn(&R) -> usize,
     ) -> usize {
-        let remaining_bytes = if count < runs.len() / 2 {
-            total_bytes - runs.range(..count).map(bytes_of).sum::<usize>()
+        let remaining_bytes = if drop_count < runs.len() / 2 {
+            total_bytes - runs.range(..drop_count).map(bytes_of).sum::<usize>()
         } else {
-            runs.range(count..).map(bytes_of).sum()
+            runs.range(drop_count..).map(bytes_of).sum()
         };
         if self.runs.is_empty() {
             mem::swap(&mut self.runs, runs);
-            runs.extend(self.runs.drain(count..));
+            runs.extend(self.runs.drain(drop_count..));
         } else {
-            self.runs.extend(runs.drain(..count));
+            self.runs.extend(runs.drain(..drop_count));
         }
         remaining_bytes
     }
 
     /// Frees one run. Call when a run is appended to the log.
     #[inline]
+    #[doc(alias = "free_one")]
     pub fn make_way(&mut self) {
         self.batches_since_append = 0;
         self.runs.pop_front();
@@ -76,7 +79,7 @@ impl<R> Spent<R> {
             return;
         }
         self.batches_since_append = self.batches_since_append.saturating_add(1);
-        if self.batches_since_append > IDLE_BATCHES {
+        if self.batches_since_append > BATCHES_BEFORE_IDLE {
             self.runs.drain(..RUNS_FREED_PER_BATCH.min(self.runs.len()));
         }
     }
@@ -88,10 +91,10 @@ mod tests {
 
     fn drop_oldest(values: core::ops::Range<u32>, count: usize) -> (Spent<u32>, VecDeque<u32>) {
         let (mut drop_queue, mut runs) = (Spent::new(), VecDeque::from_iter(values));
-        let bytes = runs.len();
+        let total_bytes = runs.len();
         assert_eq!(
-            drop_queue.take(&mut runs, count, bytes, |_| 1),
-            bytes - count
+            drop_queue.take(&mut runs, count, total_bytes, |_| 1),
+            total_bytes - count
         );
         (drop_queue, runs)
     }
@@ -110,10 +113,10 @@ mod tests {
     #[test]
     fn a_busy_log_frees_one_run_per_append_and_an_idle_log_frees_all() {
         let (mut drop_queue, _) = drop_oldest(0..100, 100);
-        for remaining in (50..100).rev() {
+        for remaining_count in (50..100).rev() {
             drop_queue.make_way();
-            (0..IDLE_BATCHES).for_each(|_| drop_queue.free_some());
-            assert_eq!(drop_queue.runs.len(), remaining);
+            (0..BATCHES_BEFORE_IDLE).for_each(|_| drop_queue.free_some());
+            assert_eq!(drop_queue.runs.len(), remaining_count);
         }
         let batches = (0..100).take_while(|_| {
             let len_before = drop_queue.runs.len();

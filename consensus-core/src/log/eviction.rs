@@ -81,6 +81,7 @@ impl Default for Eviction {
 
 /// A request to read records from the WAL, and the entries found in them so far.
 #[derive(Clone, Debug)]
+#[doc(alias = "ReadBackRequest")]
 pub struct ReadBack {
     records: RangeInclusive<Lsn>,
     entries: RangeInclusive<Index>,
@@ -96,25 +97,27 @@ impl ReadBack {
 
     /// Adds the [entries](crate::Algorithm::entries) of one of the records.
     pub fn add(&mut self, run: &Run) {
-        let entries = *self.entries.start()..self.entries.end().next();
-        self.loaded_runs.extend(run.cut(entries));
+        let index_range = *self.entries.start()..self.entries.end().next();
+        self.loaded_runs.extend(run.cut(index_range));
     }
 
     /// The entries of `placeholder` as one run, or the first index that was not found.
     fn assemble(&self, placeholder: &Run) -> Result<Run, Index> {
         let mut commands = Commands::with_room(placeholder.payload_bytes());
-        let (mut next_index, end) = (placeholder.first(), placeholder.last().next());
+        let (mut next_index, end_index) = (placeholder.first(), placeholder.last().next());
         // The records of a placeholder are in the order of their entries, so one pass finds all.
         for run in &self.loaded_runs {
             if run.first() <= next_index
                 && (run.epoch(), run.kind()) == (placeholder.epoch(), placeholder.kind())
-                && let Some(part) = run.cut(next_index..end)
+                && let Some(matching_entries) = run.cut(next_index..end_index)
             {
-                part.iter().for_each(|payload| commands.push(payload));
-                next_index = part.last().next();
+                matching_entries
+                    .iter()
+                    .for_each(|payload| commands.push(payload));
+                next_index = matching_entries.last().next();
             }
         }
-        if next_index < end {
+        if next_index < end_index {
             return Err(next_index);
         }
         Ok(commands.place(log_position_of(placeholder)))
@@ -158,6 +161,7 @@ impl Eviction {
     /// The next read that the protocol is waiting for. Call this after a batch.
     #[inline]
     #[must_use]
+    #[doc(alias = "next_read_back")]
     pub fn wanted(&self) -> Option<ReadBack> {
         let mut requests = self.read_requests.iter();
         let (placeholder, _) = requests.find(|(_, requester)| self.may_serve(*requester))?;
@@ -174,22 +178,25 @@ impl Eviction {
     ///
     /// # Errors
     /// If an entry that is still needed was not in the records.
-    pub fn load(&mut self, read: &ReadBack) -> Result<(), MissingEntry> {
-        let source = Some((read.records.clone(), read.entries.clone()));
+    pub fn load(&mut self, read_back: &ReadBack) -> Result<(), MissingEntry> {
+        let read_ranges = Some((read_back.records.clone(), read_back.entries.clone()));
         // Several followers may wait for the same placeholder. All slices end at the same entry.
-        let requests = self
+        let placeholders = self
             .read_requests
             .iter()
             .map(|(placeholder, _)| placeholder);
-        let requests = requests.filter(|placeholder| placeholder.evicted_ranges() == source);
-        let Some(placeholder) = requests.min_by_key(|placeholder| placeholder.first()) else {
+        let placeholders =
+            placeholders.filter(|placeholder| placeholder.evicted_ranges() == read_ranges);
+        let Some(placeholder) = placeholders.min_by_key(|placeholder| placeholder.first()) else {
             return Ok(());
         };
-        let run = read.assemble(placeholder).map_err(|index| MissingEntry {
-            index,
-            first: *read.records.start(),
-            last: *read.records.end(),
-        })?;
+        let run = read_back
+            .assemble(placeholder)
+            .map_err(|index| MissingEntry {
+                index,
+                first: *read_back.records.start(),
+                last: *read_back.records.end(),
+            })?;
         self.read_requests.clear();
         if self.cache.len() == CACHED_RUNS_MAX {
             self.cache.pop_front();
@@ -236,12 +243,14 @@ impl Eviction {
     /// Whether any entry from `index` on may be evicted.
     #[inline]
     #[must_use]
+    #[doc(alias = "may_be_evicted_from")]
     pub const fn reaches(&self, index: Index) -> bool {
         self.placeholder_count > 0 && index.0 <= self.last_evicted.0
     }
 
     /// Notes that `run` has entered the log.
     #[inline]
+    #[doc(alias = "on_run_added")]
     pub fn added(&mut self, run: &Run) {
         if run.is_evicted() {
             self.placeholder_count += 1;
@@ -254,6 +263,7 @@ impl Eviction {
 
     /// Notes that `run` has left the log.
     #[inline]
+    #[doc(alias = "on_run_removed")]
     pub fn removed(&mut self, run: &Run) {
         if run.is_evicted() {
             self.placeholder_count -= 1;
@@ -278,25 +288,26 @@ impl Eviction {
     }
 
     /// Call at the end of a flush. Evicts the oldest commands while the log exceeds its limit, but
-    /// only entries up to `through` in records up to `durable_lsn`. `bytes` is the payload size
+    /// only entries up to `last_evictable_index` in records up to `durable_lsn`. `payload_bytes` is the payload size
     /// of `runs`, placeholders included.
     #[inline]
+    #[doc(alias = "enforce_memory_limit")]
     pub fn enforce<T: Evictable>(
         &mut self,
         runs: &mut VecDeque<T>,
-        bytes: usize,
-        through: Index,
+        payload_bytes: usize,
+        last_evictable_index: Index,
         durable_lsn: Lsn,
     ) {
         if !self.cache.is_empty() {
             let has_placeholders = self.placeholder_count > 0;
             self.cache
-                .retain(|cached| has_placeholders && !cached.is_consumed);
+                .retain(|cached_run| has_placeholders && !cached_run.is_consumed);
         }
-        while bytes - self.evicted_bytes
+        while payload_bytes - self.evicted_bytes
             + RUN_OVERHEAD_BYTES * (runs.len() - self.placeholder_count)
             > self.bytes_max
-            && self.evict_oldest(runs, through, durable_lsn)
+            && self.evict_oldest(runs, last_evictable_index, durable_lsn)
         {}
     }
 
@@ -305,55 +316,58 @@ impl Eviction {
     fn evict_oldest<T: Evictable>(
         &mut self,
         runs: &mut VecDeque<T>,
-        through: Index,
+        last_evictable_index: Index,
         durable_lsn: Lsn,
     ) -> bool {
         // Other kinds of entry are few and small, and recovery and elections read memberships.
         let has_commands = |run: &Run| run.kind() == EntryKind::Command && !run.is_evicted();
-        let may_evict =
-            |stored_run: &T| stored_run.run().last() <= through && stored_run.lsn() <= durable_lsn;
-        let mut start =
+        let may_evict = |stored_run: &T| {
+            stored_run.run().last() <= last_evictable_index && stored_run.lsn() <= durable_lsn
+        };
+        let mut start_position =
             runs.partition_point(|stored_run| stored_run.run().last() < self.next_to_evict);
         while let Some(stored_run) = runs
-            .get(start)
+            .get(start_position)
             .filter(|stored_run| !has_commands(stored_run.run()))
         {
             self.next_to_evict = stored_run.run().last().next();
-            start += 1;
+            start_position += 1;
         }
-        if !runs.get(start).is_some_and(may_evict) {
+        if !runs.get(start_position).is_some_and(may_evict) {
             return false;
         }
         let run_bytes = |run: &Run| run.payload_bytes() + run.count() + RUN_OVERHEAD_BYTES;
         let placeholder_bytes_max = PLACEHOLDER_BYTES_MAX.min(self.bytes_max / 2);
-        let (mut end, mut total_bytes) = (start + 1, run_bytes(runs[start].run()));
-        while let Some(candidate) = runs.get(end) {
-            let last = &runs[end - 1];
-            total_bytes += run_bytes(candidate.run());
-            let is_mergeable = candidate.run().first() == last.run().last().next()
-                && candidate.run().epoch() == last.run().epoch()
-                && (last.lsn().0..=last.lsn().0 + RECORD_GAP_MAX).contains(&candidate.lsn().0)
-                && last.can_merge(candidate);
+        let (mut end_position, mut total_bytes) =
+            (start_position + 1, run_bytes(runs[start_position].run()));
+        while let Some(next_run) = runs.get(end_position) {
+            let last_merged_run = &runs[end_position - 1];
+            total_bytes += run_bytes(next_run.run());
+            let is_mergeable = next_run.run().first() == last_merged_run.run().last().next()
+                && next_run.run().epoch() == last_merged_run.run().epoch()
+                && (last_merged_run.lsn().0..=last_merged_run.lsn().0 + RECORD_GAP_MAX)
+                    .contains(&next_run.lsn().0)
+                && last_merged_run.can_merge(next_run);
             if total_bytes > placeholder_bytes_max
                 || !is_mergeable
-                || !has_commands(candidate.run())
-                || !may_evict(candidate)
+                || !has_commands(next_run.run())
+                || !may_evict(next_run)
             {
                 break;
             }
-            end += 1;
+            end_position += 1;
         }
-        let evicted_runs = || runs.range(start..end).map(T::run);
+        let evicted_runs = || runs.range(start_position..end_position).map(T::run);
         let placeholder = Run::placeholder(
-            log_position_of(runs[start].run()),
+            log_position_of(runs[start_position].run()),
             evicted_runs().map(Run::count).sum(),
             evicted_runs().map(Run::payload_bytes).sum(),
-            runs[start].lsn()..=runs[end - 1].lsn(),
+            runs[start_position].lsn()..=runs[end_position - 1].lsn(),
         );
         self.added(&placeholder);
         self.next_to_evict = placeholder.last().next();
-        runs[start].set_run(placeholder);
-        runs.drain(start + 1..end);
+        runs[start_position].set_run(placeholder);
+        runs.drain(start_position + 1..end_position);
         true
     }
 
@@ -390,24 +404,24 @@ impl Eviction {
         (from, to): (Index, Index),
         bytes_max: usize,
     ) -> Option<Run> {
-        let entries = from..to.min(run.last()).next();
+        let index_range = from..to.min(run.last()).next();
         if !run.is_evicted() {
-            return Some(run.cut(entries)?.beginning(bytes_max));
+            return Some(run.cut(index_range)?.beginning(bytes_max));
         }
-        let has_entry = |cached: &&mut CachedRun| {
-            cached.run.epoch() == run.epoch()
-                && (cached.run.first()..=cached.run.last()).contains(&from)
+        let has_entry = |cached_run: &&mut CachedRun| {
+            cached_run.run.epoch() == run.epoch()
+                && (cached_run.run.first()..=cached_run.run.last()).contains(&from)
         };
         // While delivery is paused, the application must not get entries cached for a follower.
         let may_serve = self.may_serve(consumer);
-        let Some(cached) = self.cache.iter_mut().find(has_entry).filter(|_| may_serve) else {
+        let Some(cached_run) = self.cache.iter_mut().find(has_entry).filter(|_| may_serve) else {
             let remaining_run = run.cut(from..run.last().next())?;
             self.read_requests.push((remaining_run, consumer));
             return None;
         };
-        let part = cached.run.cut(entries)?.beginning(bytes_max);
-        cached.is_consumed |= part.last() == cached.run.last();
-        Some(part)
+        let entries = cached_run.run.cut(index_range)?.beginning(bytes_max);
+        cached_run.is_consumed |= entries.last() == cached_run.run.last();
+        Some(entries)
     }
 
     /// Passes the entries `from..=to` of `runs` to `deliver`, for the application, as far as they
@@ -420,10 +434,10 @@ impl Eviction {
         mut deliver: impl FnMut(Run),
     ) -> Index {
         let mut next_to_deliver = from;
-        let start = runs.partition_point(|stored| stored.run().last() < from);
-        for run in runs.range(start..).map(T::run) {
+        let start_position = runs.partition_point(|stored_run| stored_run.run().last() < from);
+        for run in runs.range(start_position..).map(T::run) {
             while next_to_deliver <= to.min(run.last()) {
-                let Some(part) = self.read_for(
+                let Some(entries) = self.read_for(
                     Consumer::Application,
                     run,
                     (next_to_deliver, to),
@@ -431,8 +445,8 @@ impl Eviction {
                 ) else {
                     return next_to_deliver.previous();
                 };
-                next_to_deliver = part.last().next();
-                deliver(part);
+                next_to_deliver = entries.last().next();
+                deliver(entries);
             }
             if next_to_deliver > to {
                 break;

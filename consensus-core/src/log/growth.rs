@@ -16,11 +16,11 @@ const MEDIUM_STATE_FACTOR: usize = 4;
 
 /// The bytes of log that must follow a snapshot of `state_bytes` before the next one. Zero for a
 /// small state, for which the configured interval alone decides.
-fn log_bytes_before_rewrite(state_bytes: u64, percent: u8) -> usize {
+fn log_bytes_before_rewrite(state_bytes: u64, growth_percent: u8) -> usize {
     if state_bytes < STATE_BYTES_MIN {
         return 0;
     }
-    let bytes = (state_bytes / 100).saturating_mul(percent.into());
+    let bytes = (state_bytes / 100).saturating_mul(growth_percent.into());
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
@@ -36,11 +36,11 @@ pub(crate) fn default_log_bytes_before_rewrite(state_bytes: usize) -> usize {
 /// the default asks for a short log, and is followed exactly.
 pub(crate) fn log_bytes_before_snapshot(
     state_bytes: u64,
-    percent: u8,
+    growth_percent: u8,
     interval_bytes: usize,
 ) -> usize {
-    let proportional_bytes = log_bytes_before_rewrite(state_bytes, percent);
-    if proportional_bytes == 0 || percent < PERCENT_DEFAULT {
+    let proportional_bytes = log_bytes_before_rewrite(state_bytes, growth_percent);
+    if proportional_bytes == 0 || growth_percent < PERCENT_DEFAULT {
         return proportional_bytes;
     }
     let capped_state_bytes =
@@ -55,9 +55,9 @@ mod tests {
     #[test]
     fn a_medium_state_is_followed_by_four_times_its_size_up_to_four_intervals() {
         const MB: usize = 1_000_000;
-        let thresholds_mb = |percent| {
+        let thresholds_mb = |growth_percent| {
             [1, 10, 40, 64, 100, 200, 1_000].map(|state_mb| {
-                log_bytes_before_snapshot((state_mb * MB) as u64, percent, 64 * MB) / MB
+                log_bytes_before_snapshot((state_mb * MB) as u64, growth_percent, 64 * MB) / MB
             })
         };
         assert_eq!(thresholds_mb(150), [0, 40, 160, 256, 256, 300, 1_500]);

@@ -34,6 +34,7 @@ pub struct Place {
     /// The term or ballot in which the entries were appended.
     pub epoch: Epoch,
     /// The epoch of the entry before the first [Ongaro14 §3.5].
+    #[doc(alias = "previous_epoch")]
     pub previous: Epoch,
     /// The kind of the entries.
     pub kind: EntryKind,
@@ -54,7 +55,7 @@ pub struct Place {
 pub struct Commands {
     /// The concatenated payloads.
     payloads: Vec<u8>,
-    ends: EndOffsets,
+    end_offsets: EndOffsets,
 }
 
 /// The end offset of every payload except the last. A single command, the usual case for a client
@@ -73,7 +74,7 @@ impl EndOffsets {
     fn as_slice(&self) -> &[u32] {
         match self {
             Self::None => &[],
-            Self::AllButLast(ends) => ends,
+            Self::AllButLast(end_offsets) => end_offsets,
         }
     }
 
@@ -81,7 +82,7 @@ impl EndOffsets {
     const fn count(&self) -> usize {
         match self {
             Self::None => 0,
-            Self::AllButLast(ends) => ends.len() + 1,
+            Self::AllButLast(end_offsets) => end_offsets.len() + 1,
         }
     }
 }
@@ -90,12 +91,13 @@ impl Commands {
     /// The maximum total payload size of a run, in bytes.
     pub const BYTES_MAX: usize = 1 << 30;
 
-    /// Creates an empty list with capacity for `bytes` of payload.
+    /// Creates an empty list with capacity for `capacity_bytes` of payload.
     #[must_use]
-    pub fn with_room(bytes: usize) -> Self {
+    #[doc(alias = "with_capacity")]
+    pub fn with_room(capacity_bytes: usize) -> Self {
         Self {
-            payloads: Vec::with_capacity(bytes),
-            ends: EndOffsets::None,
+            payloads: Vec::with_capacity(capacity_bytes),
+            end_offsets: EndOffsets::None,
         }
     }
 
@@ -117,35 +119,39 @@ impl Commands {
         self.push_with(|payloads| payloads.extend_from_slice(command));
     }
 
-    /// Appends a command that `write` adds to the end of the buffer, so that the caller needs no
+    /// Appends a command that `write_payload` adds to the end of the buffer, so that the caller needs no
     /// buffer of its own to assemble it.
     ///
     /// # Panics
     /// Like [`Commands::push`].
     #[inline]
-    pub fn push_with(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
-        let end = self.payloads.len() as u32;
-        match &mut self.ends {
-            EndOffsets::None => self.ends = EndOffsets::AllButLast(Vec::new()),
-            EndOffsets::AllButLast(ends) => ends.push(end),
+    pub fn push_with(&mut self, write_payload: impl FnOnce(&mut Vec<u8>)) {
+        let end_offset = self.payloads.len() as u32;
+        match &mut self.end_offsets {
+            EndOffsets::None => self.end_offsets = EndOffsets::AllButLast(Vec::new()),
+            EndOffsets::AllButLast(end_offsets) => end_offsets.push(end_offset),
         }
-        write(&mut self.payloads);
+        write_payload(&mut self.payloads);
         self.assert_size_limit();
     }
 
     /// Appends all commands of `other`.
     #[inline]
     pub fn append(&mut self, other: Self) {
-        let EndOffsets::AllButLast(ends) = &mut self.ends else {
+        let EndOffsets::AllButLast(end_offsets) = &mut self.end_offsets else {
             *self = other;
             return;
         };
-        let EndOffsets::AllButLast(other_ends) = other.ends else {
+        let EndOffsets::AllButLast(other_end_offsets) = other.end_offsets else {
             return;
         };
-        let shift = self.payloads.len() as u32;
-        ends.push(shift);
-        ends.extend(other_ends.into_iter().map(|end| end + shift));
+        let offset_shift = self.payloads.len() as u32;
+        end_offsets.push(offset_shift);
+        end_offsets.extend(
+            other_end_offsets
+                .into_iter()
+                .map(|end_offset| end_offset + offset_shift),
+        );
         self.payloads.extend_from_slice(&other.payloads);
         self.assert_size_limit();
     }
@@ -163,14 +169,14 @@ impl Commands {
     #[inline]
     #[must_use]
     pub const fn count(&self) -> usize {
-        self.ends.count()
+        self.end_offsets.count()
     }
 
     /// Whether there are no commands.
     #[inline]
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        matches!(self.ends, EndOffsets::None)
+        matches!(self.end_offsets, EndOffsets::None)
     }
 
     /// The total payload size in bytes.
@@ -183,7 +189,7 @@ impl Commands {
     /// The commands in order.
     #[inline]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> + '_ {
-        iter_payloads(&self.payloads, self.ends.as_slice(), 0, self.count())
+        iter_payloads(&self.payloads, self.end_offsets.as_slice(), 0, self.count())
     }
 
     /// Assigns the commands their log position. Does not copy them unless the buffer's capacity is
@@ -193,34 +199,39 @@ impl Commands {
     /// If there are no commands.
     #[inline]
     #[must_use]
+    #[doc(alias = "into_run")]
     pub fn place(mut self, run_position: Place) -> Run {
         assert!(!self.is_empty(), "a run has at least one entry");
         if self.payloads.capacity() / 4 * 3 > self.payloads.len() + 64 {
             self.payloads.shrink_to_fit();
         }
-        Run::new(run_position, Payloads::Owned(self.payloads), self.ends)
+        Run::new(
+            run_position,
+            Payloads::Owned(self.payloads),
+            self.end_offsets,
+        )
     }
 }
 
-/// Iterates over `count` payloads after skipping `skip`. `ends` has the end offset of every payload
+/// Iterates over `count` payloads after skipping `skipped_count`. `end_offsets` has the end offset of every payload
 /// except the last.
 #[inline]
 fn iter_payloads<'a>(
     payloads: &'a [u8],
-    ends: &'a [u32],
-    skip: usize,
+    end_offsets: &'a [u32],
+    skipped_count: usize,
     count: usize,
 ) -> impl ExactSizeIterator<Item = &'a [u8]> + 'a {
-    let mut start = match skip {
+    let mut start_offset = match skipped_count {
         0 => 0,
-        skip => ends[skip - 1] as usize,
+        skipped_count => end_offsets[skipped_count - 1] as usize,
     };
-    (skip..skip + count).map(move |payload_index| {
-        let end = ends
+    (skipped_count..skipped_count + count).map(move |payload_index| {
+        let end_offset = end_offsets
             .get(payload_index)
-            .map_or(payloads.len(), |end| *end as usize);
-        let payload = &payloads[start..end];
-        start = end;
+            .map_or(payloads.len(), |end_offset| *end_offset as usize);
+        let payload = &payloads[start_offset..end_offset];
+        start_offset = end_offset;
         payload
     })
 }
@@ -260,10 +271,10 @@ impl Deref for Payloads {
 
 /// The immutable entries and position that all slices of a run share.
 struct RunData {
-    place: Place,
+    position: Place,
     /// The concatenated payloads of at least one entry.
     payloads: Payloads,
-    ends: EndOffsets,
+    end_offsets: EndOffsets,
 }
 
 /// The owner of a [`Bytes`] that points into a run.
@@ -288,21 +299,21 @@ impl AsRef<[u8]> for PayloadOwner {
 #[doc(alias = "Entries")]
 pub struct Run {
     shared: Arc<RunData>,
-    skip: u32,
+    skipped_count: u32,
     count: u32,
 }
 
 impl Run {
     #[inline]
-    fn new(run_position: Place, payloads: Payloads, ends: EndOffsets) -> Self {
-        let count = ends.count() as u32;
+    fn new(run_position: Place, payloads: Payloads, end_offsets: EndOffsets) -> Self {
+        let count = end_offsets.count() as u32;
         Self {
             shared: Arc::new(RunData {
-                place: run_position,
+                position: run_position,
                 payloads,
-                ends,
+                end_offsets,
             }),
-            skip: 0,
+            skipped_count: 0,
             count,
         }
     }
@@ -339,9 +350,9 @@ impl Run {
         let Payloads::Evicted { count, records, .. } = self.shared.payloads else {
             return None;
         };
-        let first = self.shared.place.first;
-        let last = Index(first.0 + u64::from(count) - 1);
-        Some((records.0..=records.1, first..=last))
+        let first_index = self.shared.position.first;
+        let last_index = Index(first_index.0 + u64::from(count) - 1);
+        Some((records.0..=records.1, first_index..=last_index))
     }
 
     /// A run with a single entry: a no-op or a membership.
@@ -360,32 +371,35 @@ impl Run {
     /// The index of the first entry.
     #[inline]
     #[must_use]
+    #[doc(alias = "first_index")]
     pub fn first(&self) -> Index {
-        Index(self.shared.place.first.0 + u64::from(self.skip))
+        Index(self.shared.position.first.0 + u64::from(self.skipped_count))
     }
 
     /// The index of the last entry.
     #[inline]
     #[must_use]
+    #[doc(alias = "last_index")]
     pub fn last(&self) -> Index {
-        Index(self.shared.place.first.0 + u64::from(self.skip + self.count) - 1)
+        Index(self.shared.position.first.0 + u64::from(self.skipped_count + self.count) - 1)
     }
 
     /// The epoch of every entry.
     #[inline]
     #[must_use]
     pub fn epoch(&self) -> Epoch {
-        self.shared.place.epoch
+        self.shared.position.epoch
     }
 
     /// The epoch of the entry before the first.
     #[inline]
     #[must_use]
+    #[doc(alias = "previous_epoch")]
     pub fn previous(&self) -> Epoch {
-        if self.skip > 0 {
-            self.shared.place.epoch
+        if self.skipped_count > 0 {
+            self.shared.position.epoch
         } else {
-            self.shared.place.previous
+            self.shared.position.previous
         }
     }
 
@@ -393,7 +407,7 @@ impl Run {
     #[inline]
     #[must_use]
     pub fn kind(&self) -> EntryKind {
-        self.shared.place.kind
+        self.shared.position.kind
     }
 
     /// The offset at which payload number `position`, counted from zero, starts in the shared buffer.
@@ -402,8 +416,13 @@ impl Run {
         if position == 0 {
             return 0;
         }
-        if let Some(end) = self.shared.ends.as_slice().get(position as usize - 1) {
-            return *end as usize;
+        if let Some(end_offset) = self
+            .shared
+            .end_offsets
+            .as_slice()
+            .get(position as usize - 1)
+        {
+            return *end_offset as usize;
         }
         match &self.shared.payloads {
             // A placeholder knows only its total size, and assumes entries of equal size.
@@ -420,17 +439,18 @@ impl Run {
     #[inline]
     #[must_use]
     pub fn payload_bytes(&self) -> usize {
-        self.payload_offset(self.skip + self.count) - self.payload_offset(self.skip)
+        self.payload_offset(self.skipped_count + self.count)
+            - self.payload_offset(self.skipped_count)
     }
 
     /// The payloads in order.
     #[inline]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> + '_ {
-        let (skip, count) = (self.skip as usize, self.count());
+        let (skipped_count, count) = (self.skipped_count as usize, self.count());
         iter_payloads(
             &self.shared.payloads,
-            self.shared.ends.as_slice(),
-            skip,
+            self.shared.end_offsets.as_slice(),
+            skipped_count,
             count,
         )
     }
@@ -445,16 +465,17 @@ impl Run {
     /// none.
     #[inline]
     #[must_use]
+    #[doc(alias = "slice")]
     pub fn cut(&self, range: Range<Index>) -> Option<Self> {
-        let first = self.first().max(range.start);
-        let end = self.last().next().min(range.end);
-        if first >= end {
+        let first_index = self.first().max(range.start);
+        let end_index = self.last().next().min(range.end);
+        if first_index >= end_index {
             return None;
         }
         Some(Self {
             shared: self.shared.clone(),
-            skip: self.skip + (first.0 - self.first().0) as u32,
-            count: (end.0 - first.0) as u32,
+            skipped_count: self.skipped_count + (first_index.0 - self.first().0) as u32,
+            count: (end_index.0 - first_index.0) as u32,
         })
     }
 }
@@ -462,19 +483,23 @@ impl Run {
 impl Run {
     /// The longest prefix with at most `bytes_max` of payload, but at least one entry.
     #[must_use]
+    #[doc(alias = "prefix")]
     pub fn beginning(&self, bytes_max: usize) -> Self {
         if self.payload_bytes() <= bytes_max {
             return self.clone();
         }
         // The whole run does not fit, so the last entry can be left out of the search.
-        let (skip, last) = (self.skip as usize, (self.skip + self.count) as usize - 1);
-        let end_offset_max = self.payload_offset(self.skip) + bytes_max;
-        let count = self.shared.ends.as_slice()[skip..last]
-            .partition_point(|end| *end as usize <= end_offset_max)
+        let (skipped_count, last_position) = (
+            self.skipped_count as usize,
+            (self.skipped_count + self.count) as usize - 1,
+        );
+        let end_offset_max = self.payload_offset(self.skipped_count) + bytes_max;
+        let count = self.shared.end_offsets.as_slice()[skipped_count..last_position]
+            .partition_point(|end_offset| *end_offset as usize <= end_offset_max)
             .max(1);
         Self {
             shared: self.shared.clone(),
-            skip: self.skip,
+            skipped_count: self.skipped_count,
             count: count as u32,
         }
     }
@@ -573,7 +598,8 @@ impl Run {
         for payload in self.iter() {
             wire::put_varint(payload.len() as u64, out);
         }
-        self.payload_offset(self.skip)..self.payload_offset(self.skip + self.count)
+        self.payload_offset(self.skipped_count)
+            ..self.payload_offset(self.skipped_count + self.count)
     }
 }
 
@@ -595,9 +621,9 @@ impl Field for Run {
     }
 
     fn take(input: &mut wire::Decoder) -> Result<Self, wire::DecodeError> {
-        let first = Index::take(input)?;
+        let first_index = Index::take(input)?;
         let run_position = Place {
-            first,
+            first: first_index,
             epoch: Field::take(input)?,
             previous: Field::take(input)?,
             kind: match input.byte("entry kind")? {
@@ -612,25 +638,28 @@ impl Field for Run {
                 }
             },
         };
-        let count = input.count(1, "entries of a run")?;
-        let out_of_range = wire::DecodeError::OutOfRange { what: "run" };
-        if count == 0 || first.0 == 0 || first.0.checked_add(count as u64).is_none() {
-            return Err(out_of_range);
+        let entry_count = input.count(1, "entries of a run")?;
+        let range_error = wire::DecodeError::OutOfRange { what: "run" };
+        if entry_count == 0
+            || first_index.0 == 0
+            || first_index.0.checked_add(entry_count as u64).is_none()
+        {
+            return Err(range_error);
         }
-        let mut ends = Vec::with_capacity((count - 1).min(input.remaining()));
-        let mut end = 0u64;
-        for entry_index in 0..count {
+        let mut end_offsets = Vec::with_capacity((entry_count - 1).min(input.remaining()));
+        let mut end_offset = 0u64;
+        for entry_index in 0..entry_count {
             if entry_index > 0 {
-                ends.push(end as u32);
+                end_offsets.push(end_offset as u32);
             }
-            end = end
+            end_offset = end_offset
                 .checked_add(input.varint("entry length")?)
-                .ok_or(out_of_range.clone())?;
-            if end > input.remaining() as u64 || end > Commands::BYTES_MAX as u64 {
-                return Err(out_of_range);
+                .ok_or(range_error.clone())?;
+            if end_offset > input.remaining() as u64 || end_offset > Commands::BYTES_MAX as u64 {
+                return Err(range_error);
             }
         }
-        let received_bytes = input.slice(end as usize, "payloads of a run")?;
+        let received_bytes = input.slice(end_offset as usize, "payloads of a run")?;
         let payloads = if received_bytes.len() >= ZERO_COPY_BYTES_MIN {
             Payloads::Received(received_bytes)
         } else {
@@ -639,7 +668,7 @@ impl Field for Run {
         Ok(Self::new(
             run_position,
             payloads,
-            EndOffsets::AllButLast(ends),
+            EndOffsets::AllButLast(end_offsets),
         ))
     }
 }

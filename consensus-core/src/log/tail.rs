@@ -69,6 +69,7 @@ impl Default for Tail {
 impl Tail {
     /// Creates an empty log that continues after the entry at `base`, which has the given `epoch`.
     #[must_use]
+    #[doc(alias = "starting_after")]
     pub const fn after(base: Index, epoch: Epoch) -> Self {
         Self {
             runs: VecDeque::new(),
@@ -93,6 +94,7 @@ impl Tail {
     /// The index of the last compacted entry, which a snapshot covers, or zero.
     #[inline]
     #[must_use]
+    #[doc(alias = "compacted_index")]
     pub const fn base(&self) -> Index {
         self.base
     }
@@ -100,6 +102,7 @@ impl Tail {
     /// The index of the last entry.
     #[inline]
     #[must_use]
+    #[doc(alias = "last_index")]
     pub const fn last(&self) -> Index {
         self.last
     }
@@ -142,6 +145,7 @@ impl Tail {
     /// The position of the next run that is appended in `epoch`.
     #[inline]
     #[must_use]
+    #[doc(alias = "next_position")]
     pub fn next_place(&self, epoch: Epoch) -> Place {
         Place {
             first: self.last.next(),
@@ -244,22 +248,22 @@ impl Tail {
         self.last_epoch = self.runs.back().map_or(self.base_epoch, |run| run.epoch());
     }
 
-    /// Drops all entries up to and including `through`, which a snapshot now covers. Their memory
+    /// Drops all entries up to and including `through_index`, which a snapshot now covers. Their memory
     /// is freed gradually, by later appends and by [`free_some`](Self::free_some).
     ///
     /// # Panics
-    /// If `through` is after the last entry.
-    pub fn compact(&mut self, through: Index) {
-        if through <= self.base {
+    /// If `through_index` is after the last entry.
+    pub fn compact(&mut self, through_index: Index) {
+        if through_index <= self.base {
             return;
         }
-        let epoch = self.epoch(through);
+        let epoch = self.epoch(through_index);
         assert!(
             epoch.is_some(),
-            "compaction to {through} goes beyond {}",
+            "compaction to {through_index} goes beyond {}",
             self.last
         );
-        let covered_count = self.runs.partition_point(|run| run.last() <= through);
+        let covered_count = self.runs.partition_point(|run| run.last() <= through_index);
         self.eviction
             .remove_all(self.runs.range(..covered_count).map(StoredRun::run));
         self.bytes = self
@@ -267,15 +271,16 @@ impl Tail {
             .take(&mut self.runs, covered_count, self.bytes, |run| {
                 run.payload_bytes()
             });
-        if let Some(front) = self.runs.front_mut()
-            && let Some(rest) = front.cut(through.next()..front.last().next())
+        if let Some(front_run) = self.runs.front_mut()
+            && let Some(remaining_run) =
+                front_run.cut(through_index.next()..front_run.last().next())
         {
-            self.bytes -= front.payload_bytes() - rest.payload_bytes();
-            self.eviction.removed(front);
-            self.eviction.added(&rest);
-            front.run = rest;
+            self.bytes -= front_run.payload_bytes() - remaining_run.payload_bytes();
+            self.eviction.removed(front_run);
+            self.eviction.added(&remaining_run);
+            front_run.run = remaining_run;
         }
-        self.base = through;
+        self.base = through_index;
         self.base_epoch = epoch.unwrap_or_default();
     }
 
@@ -293,9 +298,13 @@ impl Tail {
 
     /// Enforces the memory limit: see [`Eviction::enforce`]. Call once per batch.
     #[inline]
-    pub fn evict(&mut self, through: Index, durable_lsn: Lsn) {
-        self.eviction
-            .enforce(&mut self.runs, self.bytes, through, durable_lsn);
+    pub fn evict(&mut self, last_evictable_index: Index, durable_lsn: Lsn) {
+        self.eviction.enforce(
+            &mut self.runs,
+            self.bytes,
+            last_evictable_index,
+            durable_lsn,
+        );
     }
 
     /// Passes the entries `from..=to` to `deliver`, up to the first that must be read back. Returns
@@ -322,6 +331,7 @@ impl Tail {
     /// Calls `f` for each run that overlaps `from..=to`, trimmed to that range. An evicted run has
     /// no payloads.
     #[inline]
+    #[doc(alias = "for_each_run")]
     pub fn each(&self, from: Index, to: Index, mut f: impl FnMut(&Run)) {
         if let Some(last_run) = self.runs.back()
             && last_run.first() == from
@@ -329,10 +339,10 @@ impl Tail {
         {
             return f(last_run);
         }
-        let Some(start) = self.run_position(from) else {
+        let Some(start_position) = self.run_position(from) else {
             return;
         };
-        for run in self.runs.range(start..) {
+        for run in self.runs.range(start_position..) {
             if run.first() > to {
                 break;
             }
@@ -349,6 +359,7 @@ impl Tail {
     /// epoch are merged, so that a follower catches up in few messages.
     #[inline]
     #[must_use]
+    #[doc(alias = "entries_from")]
     pub fn gather(&self, from: Index, bytes_max: usize) -> Option<Run> {
         if let Some(last_run) = self.runs.back()
             && last_run.first() == from
@@ -357,24 +368,24 @@ impl Tail {
         {
             return Some(last_run.run.clone());
         }
-        let start = self.run_position(from)?;
-        let first_run = Some(&self.runs[start]).filter(|run| !run.is_evicted())?;
+        let start_position = self.run_position(from)?;
+        let first_run = Some(&self.runs[start_position]).filter(|run| !run.is_evicted())?;
         let first_run = first_run
             .cut(from..first_run.last().next())?
             .beginning(bytes_max);
-        Some(self.merge(first_run, start + 1, bytes_max))
+        Some(self.merge(first_run, start_position + 1, bytes_max))
     }
 
     /// Merges `first_run` with the command runs that follow it, as long as they have the same epoch and
     /// fit into `bytes_max`.
     fn merge(&self, first_run: Run, next_position: usize, bytes_max: usize) -> Run {
-        let mut bytes = first_run.payload_bytes();
+        let mut merged_bytes = first_run.payload_bytes();
         let mut last_index = first_run.last();
-        let extra_count: usize = self
+        let following_run_count: usize = self
             .runs
             .range(next_position..)
             .take_while(|run| {
-                bytes += run.payload_bytes();
+                merged_bytes += run.payload_bytes();
                 let is_contiguous = run.first() == last_index.next();
                 last_index = run.last();
                 is_contiguous
@@ -382,22 +393,25 @@ impl Tail {
                     && run.epoch() == first_run.epoch()
                     && run.kind() == EntryKind::Command
                     && first_run.kind() == EntryKind::Command
-                    && bytes <= bytes_max
+                    && merged_bytes <= bytes_max
             })
             .count();
-        if extra_count == 0 {
+        if following_run_count == 0 {
             return first_run;
         }
-        let extra_sizes = self
+        let following_run_sizes = self
             .runs
-            .range(next_position..next_position + extra_count)
+            .range(next_position..next_position + following_run_count)
             .map(|run| run.payload_bytes());
         let mut merged_commands =
-            Commands::with_room(first_run.payload_bytes() + extra_sizes.sum::<usize>());
+            Commands::with_room(first_run.payload_bytes() + following_run_sizes.sum::<usize>());
         first_run
             .iter()
             .for_each(|payload| merged_commands.push(payload));
-        for run in self.runs.range(next_position..next_position + extra_count) {
+        for run in self
+            .runs
+            .range(next_position..next_position + following_run_count)
+        {
             run.iter().for_each(|payload| merged_commands.push(payload));
         }
         merged_commands.place(Place {
@@ -412,6 +426,7 @@ impl Tail {
     /// Given an entry of another log, this is the last position at which the two logs can match.
     /// Returns the base if there is no such entry after it.
     #[must_use]
+    #[doc(alias = "find_conflict_by_epoch")]
     pub fn latest_at_most(&self, index: Index, epoch: Epoch) -> (Index, Epoch) {
         if index >= self.last && self.last_epoch <= epoch {
             return (self.last, self.last_epoch);
@@ -463,16 +478,18 @@ mod tests {
     use crate::log::Commands;
     use alloc::{vec, vec::Vec};
 
-    fn run(tail: &Tail, term: u64, commands: &[&str]) -> Run {
+    fn next_run(tail: &Tail, term: u64, commands: &[&str]) -> Run {
         let mut batch = Commands::default();
-        commands.iter().for_each(|c| batch.push(c.as_bytes()));
+        commands
+            .iter()
+            .for_each(|command| batch.push(command.as_bytes()));
         batch.place(tail.next_place(Epoch::of_term(term)))
     }
 
     fn tail_with_runs(runs: &[(u64, &[&str])]) -> Tail {
         let mut tail = Tail::default();
         for (term, commands) in runs {
-            let run = run(&tail, *term, commands);
+            let run = next_run(&tail, *term, commands);
             tail.append(run);
         }
         tail
@@ -500,17 +517,20 @@ mod tests {
                 tail.truncate(Index(last_kept));
                 let mut payloads = vec![];
                 tail.each(Index(compact_through + 1), Index(last_kept), |run| {
-                    payloads.extend(run.iter().map(|p| p.to_vec()));
+                    payloads.extend(run.iter().map(|payload| payload.to_vec()));
                 });
-                let expected: Vec<_> = (compact_through + 1..=last_kept)
+                let expected_payloads: Vec<_> = (compact_through + 1..=last_kept)
                     .map(|i| i.to_string().into_bytes())
                     .collect();
-                assert_eq!(payloads, expected);
-                let term = |i: u64| [0, 1, 1, 1, 2, 3, 3][i as usize];
+                assert_eq!(payloads, expected_payloads);
+                let term_at = |i: u64| [0, 1, 1, 1, 2, 3, 3][i as usize];
                 for index in compact_through..=last_kept {
-                    assert_eq!(tail.epoch(Index(index)), Some(Epoch::of_term(term(index))));
+                    assert_eq!(
+                        tail.epoch(Index(index)),
+                        Some(Epoch::of_term(term_at(index)))
+                    );
                 }
-                assert_eq!(tail.last_epoch(), Epoch::of_term(term(last_kept)));
+                assert_eq!(tail.last_epoch(), Epoch::of_term(term_at(last_kept)));
                 assert_eq!(tail.bytes() as u64, last_kept - compact_through);
             }
         }

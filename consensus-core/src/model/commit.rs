@@ -9,6 +9,7 @@ use alloc::string::String;
 use bytes::Bytes;
 
 /// The modelled transaction, which is the first that node 1 begins.
+#[doc(alias = "TRANSACTION")]
 pub const T: Transaction = Transaction {
     coordinator: NodeId(1),
     boot: Boot(1),
@@ -25,6 +26,7 @@ pub fn begin(token: u64, nodes: &[u16]) -> (NodeId, Request) {
 
 /// The resource of `node` votes yes.
 #[must_use]
+#[doc(alias = "yes_vote")]
 pub fn yes(node: u16) -> (NodeId, Request) {
     let (transaction, vote) = (T, Vote::Yes { redo: Bytes::new() });
     (NodeId(node), Request::Vote { transaction, vote })
@@ -32,6 +34,7 @@ pub fn yes(node: u16) -> (NodeId, Request) {
 
 /// The resource of `node` votes no.
 #[must_use]
+#[doc(alias = "no_vote")]
 pub fn no(node: u16) -> (NodeId, Request) {
     let (transaction, reason) = (T, Bytes::new());
     let vote = Vote::No { reason };
@@ -40,6 +43,7 @@ pub fn no(node: u16) -> (NodeId, Request) {
 
 /// The resource of `node` has applied the outcome and stores it itself.
 #[must_use]
+#[doc(alias = "done_request")]
 pub fn done(node: u16) -> (NodeId, Request) {
     let (transaction, kept) = (T, Kept::Resource);
     (NodeId(node), Request::Done { transaction, kept })
@@ -70,14 +74,14 @@ pub fn world<A: Checkable<Request = Request, Event = Event>>(
     for (node, request) in requests {
         world = world.ask(*node, request.clone());
     }
-    let is_outcome = |event: &Event| {
+    let is_outcome_event = |event: &Event| {
         matches!(
             event,
             Event::Commit { .. } | Event::Abort { .. } | Event::Ended { .. }
         )
     };
     Ok(world
-        .remember(is_outcome)
+        .remember(is_outcome_event)
         .sometimes("committed", |state| has_reported(state, Outcome::Commit))
         .sometimes("aborted", |state| has_reported(state, Outcome::Abort)))
 }

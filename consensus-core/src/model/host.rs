@@ -14,10 +14,10 @@ use stateright::{Model, Property};
 /// A transition from one state to the next.
 pub(super) enum Transition<A: Checkable> {
     Action(Action<A>),
-    /// The host of `to` reports `lost` as [`Input::Unreachable`](crate::Input::Unreachable).
+    /// The host of `to` reports `unreachable_node` as [`Input::Unreachable`](crate::Input::Unreachable).
     ReportUnreachable {
         to: NodeId,
-        lost: NodeId,
+        unreachable_node: NodeId,
     },
 }
 
@@ -25,9 +25,12 @@ impl<A: Checkable> Clone for Transition<A> {
     fn clone(&self) -> Self {
         match self {
             Self::Action(action) => Self::Action(action.clone()),
-            Self::ReportUnreachable { to, lost } => Self::ReportUnreachable {
+            Self::ReportUnreachable {
+                to,
+                unreachable_node,
+            } => Self::ReportUnreachable {
                 to: *to,
-                lost: *lost,
+                unreachable_node: *unreachable_node,
             },
         }
     }
@@ -38,9 +41,15 @@ impl<A: Checkable> PartialEq for Transition<A> {
         match (self, other) {
             (Self::Action(a), Self::Action(b)) => a == b,
             (
-                Self::ReportUnreachable { to: a, lost: x },
-                Self::ReportUnreachable { to: b, lost: y },
-            ) => a == b && x == y,
+                Self::ReportUnreachable {
+                    to: receiver,
+                    unreachable_node: peer,
+                },
+                Self::ReportUnreachable {
+                    to: other_receiver,
+                    unreachable_node: other_peer,
+                },
+            ) => receiver == other_receiver && peer == other_peer,
             _ => false,
         }
     }
@@ -50,8 +59,11 @@ impl<A: Checkable> fmt::Display for Transition<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Action(action) => fmt::Display::fmt(action, f),
-            Self::ReportUnreachable { to, lost } => {
-                write!(f, "{to}  is told that {lost} is unreachable")
+            Self::ReportUnreachable {
+                to,
+                unreachable_node,
+            } => {
+                write!(f, "{to}  is told that {unreachable_node} is unreachable")
             }
         }
     }
@@ -69,10 +81,11 @@ const TIMER_ROUNDS_MAX: usize = 12;
 const MESSAGES_PER_TIMER_MAX: usize = 200;
 
 impl<A: Checkable> World<A> {
-    /// `prepare` is called with the protocol of every node before each of its starts.
+    /// `before_start` is called with the protocol of every node before each of its starts.
     #[must_use]
-    pub fn prepare(mut self, prepare: fn(&mut A)) -> Self {
-        (self.before_start, self.step_cache) = (prepare, StepCache::default());
+    #[doc(alias = "before_each_start")]
+    pub fn prepare(mut self, before_start: fn(&mut A)) -> Self {
+        (self.before_start, self.step_cache) = (before_start, StepCache::default());
         self
     }
 
@@ -87,6 +100,7 @@ impl<A: Checkable> World<A> {
     /// Lets any node's host report any other node as unreachable at any time, truthfully or not. At
     /// most `reports_max` reports that change the state are made in total.
     #[must_use]
+    #[doc(alias = "with_unreachable_reports")]
     pub fn reports(mut self, reports_max: u8) -> Self {
         self.unreachable_reports_max = reports_max;
         self
@@ -100,6 +114,7 @@ impl<A: Checkable> World<A> {
     /// before and after the failed node's last messages arrive. Timers then expire in turn, and
     /// after each one all messages are delivered and all disks sync.
     #[must_use]
+    #[doc(alias = "recovers_after_leader_loss")]
     pub fn after_loss(
         mut self,
         name: &'static str,
@@ -116,11 +131,19 @@ impl<A: Checkable> World<A> {
         let mut actions = Vec::new();
         self.enabled_actions(state, &mut actions);
         transitions.extend(actions.into_iter().map(Transition::Action));
-        if state.unreachable_reports < self.unreachable_reports_max && state.violation.is_none() {
-            let ids = || state.ids.iter().copied();
-            let pairs = ids().flat_map(|to| ids().map(move |lost| (to, lost)));
-            let pairs = pairs.filter(|(to, lost)| to != lost);
-            transitions.extend(pairs.map(|(to, lost)| Transition::ReportUnreachable { to, lost }));
+        if state.unreachable_report_count < self.unreachable_reports_max
+            && state.violation.is_none()
+        {
+            let node_ids = || state.node_ids.iter().copied();
+            let node_pairs = node_ids()
+                .flat_map(|to| node_ids().map(move |unreachable_node| (to, unreachable_node)));
+            let node_pairs = node_pairs.filter(|(to, unreachable_node)| to != unreachable_node);
+            transitions.extend(node_pairs.map(|(to, unreachable_node)| {
+                Transition::ReportUnreachable {
+                    to,
+                    unreachable_node,
+                }
+            }));
         }
     }
 
@@ -131,10 +154,13 @@ impl<A: Checkable> World<A> {
     ) -> Option<State<A>> {
         match transition {
             Transition::Action(action) => self.step(previous_state, action),
-            Transition::ReportUnreachable { to, lost } => {
+            Transition::ReportUnreachable {
+                to,
+                unreachable_node,
+            } => {
                 let mut state = previous_state.clone();
                 state.violation = catch_panic(|| {
-                    self.step_node_by_id(&mut state, *to, Cause::Unreachable(*lost));
+                    self.step_node_by_id(&mut state, *to, Cause::Unreachable(*unreachable_node));
                     self.forget_timers(&mut state);
                     Ok(())
                 })
@@ -142,7 +168,7 @@ impl<A: Checkable> World<A> {
                 // A report that changes nothing is not a transition, and does not count against the
                 // bound.
                 (state != *previous_state).then(|| {
-                    state.unreachable_reports += 1;
+                    state.unreachable_report_count += 1;
                     state
                 })
             }
@@ -227,9 +253,9 @@ impl<A: Checkable> World<A> {
         has_recovered: fn(&State<A>, NodeId) -> bool,
     ) -> Option<State<A>> {
         let mut state = state.clone();
-        let node_indexes = 0..state.ids.len();
+        let node_indexes = 0..state.node_ids.len();
         let survivors: Vec<usize> = node_indexes
-            .filter(|node_index| state.ids[*node_index] != lost_node)
+            .filter(|node_index| state.node_ids[*node_index] != lost_node)
             .collect();
         state.down_mask = survivors.iter().fold(u32::MAX, |down_mask, node_index| {
             down_mask & !(1 << node_index)
@@ -253,7 +279,7 @@ impl<A: Checkable> World<A> {
         state: &mut State<A>,
         start_condition: fn(&State<A>) -> bool,
     ) -> Result<(), Violation> {
-        let node_indexes: Vec<usize> = (0..state.ids.len()).collect();
+        let node_indexes: Vec<usize> = (0..state.node_ids.len()).collect();
         self.sync_and_deliver_all(state, &node_indexes);
         if self.fire_timers_until(state, &node_indexes, &start_condition) {
             return Ok(());
@@ -264,12 +290,12 @@ impl<A: Checkable> World<A> {
         })
     }
 
-    /// Fires these nodes' timers in turn until `is_reached` holds. Returns whether it ever does.
+    /// Fires these nodes' timers in turn until `is_goal_reached` holds. Returns whether it ever does.
     fn fire_timers_until(
         &self,
         state: &mut State<A>,
         node_indexes: &[usize],
-        is_reached: &dyn Fn(&State<A>) -> bool,
+        is_goal_reached: &dyn Fn(&State<A>) -> bool,
     ) -> bool {
         for round in 0..TIMER_ROUNDS_MAX {
             for offset in 0..node_indexes.len() {
@@ -277,7 +303,7 @@ impl<A: Checkable> World<A> {
                 // forever.
                 let node_index = node_indexes[(round / 2 + offset) % node_indexes.len()];
                 for timer in state.nodes[node_index].timers.clone() {
-                    if is_reached(state) {
+                    if is_goal_reached(state) {
                         return true;
                     }
                     self.step_node(state, node_index, Cause::FireTimer(timer));
@@ -285,7 +311,7 @@ impl<A: Checkable> World<A> {
                 }
             }
         }
-        is_reached(state)
+        is_goal_reached(state)
     }
 
     /// Syncs disks and delivers messages until none are left.

@@ -48,7 +48,7 @@ pub(super) struct Step<A: Checkable> {
 }
 
 /// The step cache. Boxed, so that a world is `Unpin` for any timer type.
-pub(super) struct StepCache<A: Checkable>(Box<Mutex<Tables<A>>>);
+pub(super) struct StepCache<A: Checkable>(Box<Mutex<CacheTables<A>>>);
 
 /// A node with its index in the world, because nodes with different configurations may compare
 /// equal.
@@ -56,7 +56,7 @@ type IndexedNode<A> = (usize, Arc<Node<A>>);
 
 type StepKey<A> = (IndexedNode<A>, CauseOf<A>);
 
-struct Tables<A: Checkable> {
+struct CacheTables<A: Checkable> {
     steps: HashMap<StepKey<A>, Arc<Step<A>>, FixedState>,
     /// Interned nodes. Many steps lead to the same node, which is then stored once and compared by
     /// address.
@@ -66,12 +66,12 @@ struct Tables<A: Checkable> {
 impl<A: Checkable> Default for StepCache<A> {
     fn default() -> Self {
         let (steps, nodes) = Default::default();
-        Self(Box::new(Mutex::new(Tables { steps, nodes })))
+        Self(Box::new(Mutex::new(CacheTables { steps, nodes })))
     }
 }
 
 impl<A: Checkable> StepCache<A> {
-    fn tables(&self) -> MutexGuard<'_, Tables<A>> {
+    fn tables(&self) -> MutexGuard<'_, CacheTables<A>> {
         // Protocol code, which may panic, never runs under this lock.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -99,8 +99,8 @@ impl<A: Checkable> Outlet<A::Message, A::Event> for StepOutlet<A> {
         }
     }
 
-    fn release(&mut self, before: Lsn) {
-        self.released_before = before.max(self.released_before);
+    fn release(&mut self, before_lsn: Lsn) {
+        self.released_before = before_lsn.max(self.released_before);
     }
 }
 
@@ -116,8 +116,8 @@ impl<A: Checkable> World<A> {
         cause: CauseOf<A>,
     ) -> Result<Arc<Step<A>>, Violation> {
         let key = ((node_index, Arc::clone(node)), cause);
-        if let Some(cached) = self.step_cache.tables().steps.get(&key) {
-            return Ok(Arc::clone(cached));
+        if let Some(cached_step) = self.step_cache.tables().steps.get(&key) {
+            return Ok(Arc::clone(cached_step));
         }
         let mut step = self.execute_step(node_index, node, &key.1)?;
         let mut tables = self.step_cache.tables();
@@ -153,9 +153,9 @@ impl<A: Checkable> World<A> {
             }
             Cause::Unreachable(peer) => Some(Input::Unreachable(peer)),
             Cause::Reclaim => Some(Input::Reclaim(last_lsn(&node).next())),
-            Cause::Crash(kept_records) => {
+            Cause::Crash(surviving_record_count) => {
                 node.durable_records
-                    .extend_from_slice(&node.unsynced_records[..kept_records]);
+                    .extend_from_slice(&node.unsynced_records[..surviving_record_count]);
                 node = self.recover(
                     node_index,
                     Boot(node.boot.0 + 1),

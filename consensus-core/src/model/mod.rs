@@ -80,18 +80,23 @@ impl<A> Checkable for A where
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Bounds {
     /// Total crashes.
+    #[doc(alias = "crashes_max")]
     pub crashes: u8,
     /// Total timer expirations.
     #[doc(alias = "timers")]
     pub alarms: u8,
     /// Total requests to rewrite a log.
+    #[doc(alias = "reclaims_max")]
     pub reclaims: u8,
     /// Maximum messages in flight. States with more are pruned.
+    #[doc(alias = "messages_in_flight_max")]
     pub messages: usize,
     /// Total duplicate deliveries.
+    #[doc(alias = "duplicate_deliveries_max")]
     pub repeats: u8,
     /// Maximum transitions, including those to known states. An exploration that hits this limit is
     /// not [`exhausted`](Exploration::exhausted).
+    #[doc(alias = "transitions_max")]
     pub transitions: usize,
 }
 
@@ -117,7 +122,7 @@ pub struct World<A: Checkable> {
     nodes: Vec<(NodeId, A::Config)>,
     requests: Vec<(NodeId, A::Request)>,
     bounds: Bounds,
-    synchronous: bool,
+    is_synchronous: bool,
     is_recorded: fn(&A::Event) -> bool,
     state_filter: StateFilter<A>,
     safety_properties: Vec<(&'static str, StatePredicate<A>)>,
@@ -144,7 +149,7 @@ impl<A: Checkable> World<A> {
             nodes,
             requests: Vec::new(),
             bounds,
-            synchronous: false,
+            is_synchronous: false,
             is_recorded: |_| true,
             state_filter: Box::new(|_| true),
             safety_properties: Vec::new(),
@@ -163,6 +168,7 @@ impl<A: Checkable> World<A> {
     /// # Panics
     /// With more than 32 requests.
     #[must_use]
+    #[doc(alias = "with_request")]
     pub fn ask(mut self, node: NodeId, request: A::Request) -> Self {
         self.requests.push((node, request));
         assert!(self.requests.len() <= 32, "at most 32 requests are tracked");
@@ -179,7 +185,7 @@ impl<A: Checkable> World<A> {
     #[must_use]
     pub fn synchronous(mut self) -> Self {
         assert!(self.nodes.len() <= 32, "at most 32 nodes are tracked");
-        self.synchronous = true;
+        self.is_synchronous = true;
         self
     }
 
@@ -196,6 +202,7 @@ impl<A: Checkable> World<A> {
     /// Keeps only the events that satisfy `is_recorded`, and shows only those to the invariants.
     /// Keeping fewer events yields fewer states.
     #[must_use]
+    #[doc(alias = "record_events")]
     pub fn remember(mut self, is_recorded: fn(&A::Event) -> bool) -> Self {
         (self.is_recorded, self.step_cache) = (is_recorded, memo::StepCache::default());
         self
@@ -203,6 +210,7 @@ impl<A: Checkable> World<A> {
 
     /// Prunes states that do not satisfy `state_filter`.
     #[must_use]
+    #[doc(alias = "with_state_filter")]
     pub fn within(
         mut self,
         state_filter: impl Fn(&State<A>) -> bool + Send + Sync + 'static,
@@ -368,12 +376,14 @@ fn properties<A: Checkable, M: WorldModel<A>>(model: &M) -> Vec<Property<M>> {
         sometimes::<A, M, 6>,
         sometimes::<A, M, 7>,
     ];
-    let safety = Property::always(SAFETY_PROPERTY, |model: &M, state: &State<A>| {
+    let safety_property = Property::always(SAFETY_PROPERTY, |model: &M, state: &State<A>| {
         model.world().check_properties(state).is_ok()
     });
-    let reachability = model.world().reachability_properties.iter().zip(predicates);
-    core::iter::once(safety)
-        .chain(reachability.map(|((name, _), predicate)| Property::sometimes(name, predicate)))
+    let reachability_checks = model.world().reachability_properties.iter().zip(predicates);
+    core::iter::once(safety_property)
+        .chain(
+            reachability_checks.map(|((name, _), predicate)| Property::sometimes(name, predicate)),
+        )
         .collect()
 }
 
@@ -381,14 +391,18 @@ fn properties<A: Checkable, M: WorldModel<A>>(model: &M) -> Vec<Property<M>> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Exploration {
     /// Distinct states visited.
+    #[doc(alias = "state_count")]
     pub states: usize,
     /// Transitions taken, including those to known states.
+    #[doc(alias = "transition_count")]
     pub transitions: usize,
     /// The maximum depth reached.
     pub depth: usize,
     /// Whether every state within the bounds was visited without a violation.
+    #[doc(alias = "is_exhaustive")]
     pub exhausted: bool,
     /// Names given to [`World::sometimes`] that no state satisfied.
+    #[doc(alias = "unreached_properties")]
     pub unreached: Vec<&'static str>,
     /// A path to a violation, from which no step can be removed.
     pub counterexample: Option<Counterexample>,
@@ -396,17 +410,17 @@ pub struct Exploration {
 
 impl Exploration {
     /// Prints the exploration under `name`. Asserts that it was exhaustive and found no violation,
-    /// that it visited more than `states` states, and that it reached every [`World::sometimes`]
+    /// that it visited more than `states_min` states, and that it reached every [`World::sometimes`]
     /// property except those in `unreached`.
     ///
     /// # Panics
     /// If any of that is false. The message includes the counterexample, if any.
     #[track_caller]
-    pub fn assert_complete(&self, name: &str, states: usize, unreached: &[&str]) {
+    pub fn assert_complete(&self, name: &str, states_min: usize, unreached: &[&str]) {
         std::eprintln!("{name}: {self}");
         assert!(self.exhausted, "{name}: {self}");
         assert_eq!(self.unreached, unreached, "{name}");
-        assert!(self.states > states, "{name}: {self}");
+        assert!(self.states > states_min, "{name}: {self}");
     }
 }
 
@@ -440,14 +454,14 @@ pub struct Counterexample {
 }
 
 impl Counterexample {
-    fn new<A: Checkable>(world: &World<A>, actions: Vec<host::Transition<A>>) -> Self {
-        let (actions, violation) = world.shrink(actions);
+    fn new<A: Checkable>(world: &World<A>, transitions: Vec<host::Transition<A>>) -> Self {
+        let (transitions, violation) = world.shrink(transitions);
         Self {
             violation: violation.unwrap_or(Violation {
                 property: SAFETY_PROPERTY,
                 detail: String::new(),
             }),
-            steps: host::describe_steps(&actions),
+            steps: host::describe_steps(&transitions),
         }
     }
 }

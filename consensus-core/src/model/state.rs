@@ -46,8 +46,8 @@ impl<T> Clone for Multiset<T> {
 impl<T: Hash + Eq> Multiset<T> {
     pub(super) const EMPTY: Self = Self(Vec::new());
 
-    /// Adds a value. With `is_unique`, does nothing if it is already present.
-    pub(super) fn add(&mut self, entry: &Fingerprinted<T>, is_unique: bool) {
+    /// Adds a value. With `skip_if_present`, does nothing if it is already present.
+    pub(super) fn add(&mut self, entry: &Fingerprinted<T>, skip_if_present: bool) {
         let start = self
             .0
             .partition_point(|(fingerprint, _)| *fingerprint < entry.0);
@@ -55,7 +55,7 @@ impl<T: Hash + Eq> Multiset<T> {
             .iter()
             .take_while(|other| other.0 == entry.0);
         match same_fingerprint.position(|other| other.1 == entry.1) {
-            Some(_) if is_unique => {}
+            Some(_) if skip_if_present => {}
             Some(position) => self
                 .0
                 .insert(start + position, self.0[start + position].clone()),
@@ -73,9 +73,9 @@ impl<T: Hash + Eq> Multiset<T> {
         }
     }
 
-    /// Removes values for which `keep` does not hold.
-    pub(super) fn retain(&mut self, keep: impl Fn(&T) -> bool) {
-        self.0.retain(|(_, value)| keep(value));
+    /// Removes values for which `should_keep` does not hold.
+    pub(super) fn retain(&mut self, should_keep: impl Fn(&T) -> bool) {
+        self.0.retain(|(_, value)| should_keep(value));
     }
 
     /// All values, with equal ones adjacent.
@@ -189,7 +189,7 @@ impl<A: Checkable> Hash for Node<A> {
 
 /// One state of the cluster.
 pub struct State<A: Checkable> {
-    pub(super) ids: Arc<[NodeId]>,
+    pub(super) node_ids: Arc<[NodeId]>,
     pub(super) nodes: Vec<Arc<Node<A>>>,
     pub(super) network: Multiset<Envelope<A::Message>>,
     pub(super) events: Multiset<(NodeId, A::Event)>,
@@ -198,12 +198,12 @@ pub struct State<A: Checkable> {
     /// Bit set of the nodes that are down. Only under
     /// [`World::synchronous`](super::World::synchronous).
     pub(super) down_mask: u32,
-    pub(super) crashes: u8,
+    pub(super) crash_count: u8,
     pub(super) timers_fired: u8,
-    pub(super) duplicate_deliveries: u8,
-    pub(super) reclaims: u8,
+    pub(super) duplicate_delivery_count: u8,
+    pub(super) reclaim_count: u8,
     /// The number of unreachability reports that changed the state.
-    pub(super) unreachable_reports: u8,
+    pub(super) unreachable_report_count: u8,
     /// A panic or an unrecoverable disk, in the step that led here.
     pub(super) violation: Option<Violation>,
 }
@@ -212,7 +212,7 @@ impl<A: Checkable> State<A> {
     /// All nodes.
     pub fn nodes(&self) -> impl Iterator<Item = (NodeId, &Node<A>)> + '_ {
         let nodes = self.nodes.iter().map(|node| &**node);
-        self.ids.iter().copied().zip(nodes)
+        self.node_ids.iter().copied().zip(nodes)
     }
 
     /// Messages that can still arrive.
@@ -228,24 +228,24 @@ impl<A: Checkable> State<A> {
 
     /// The number of crashes so far.
     pub const fn crashes(&self) -> u8 {
-        self.crashes
+        self.crash_count
     }
 }
 
 impl<A: Checkable> Clone for State<A> {
     fn clone(&self) -> Self {
         Self {
-            ids: self.ids.clone(),
+            node_ids: self.node_ids.clone(),
             nodes: self.nodes.clone(),
             network: self.network.clone(),
             events: self.events.clone(),
             requests_made_mask: self.requests_made_mask,
             down_mask: self.down_mask,
-            crashes: self.crashes,
+            crash_count: self.crash_count,
             timers_fired: self.timers_fired,
-            duplicate_deliveries: self.duplicate_deliveries,
-            reclaims: self.reclaims,
-            unreachable_reports: self.unreachable_reports,
+            duplicate_delivery_count: self.duplicate_delivery_count,
+            reclaim_count: self.reclaim_count,
+            unreachable_report_count: self.unreachable_report_count,
             violation: self.violation.clone(),
         }
     }
@@ -258,11 +258,11 @@ impl<A: Checkable> PartialEq for State<A> {
             && self.events == other.events
             && self.requests_made_mask == other.requests_made_mask
             && self.down_mask == other.down_mask
-            && self.crashes == other.crashes
+            && self.crash_count == other.crash_count
             && self.timers_fired == other.timers_fired
-            && self.duplicate_deliveries == other.duplicate_deliveries
-            && self.reclaims == other.reclaims
-            && self.unreachable_reports == other.unreachable_reports
+            && self.duplicate_delivery_count == other.duplicate_delivery_count
+            && self.reclaim_count == other.reclaim_count
+            && self.unreachable_report_count == other.unreachable_report_count
             && self.violation == other.violation
     }
 }
@@ -275,14 +275,14 @@ impl<A: Checkable> Hash for State<A> {
         (
             self.requests_made_mask,
             self.down_mask,
-            self.crashes,
+            self.crash_count,
             self.timers_fired,
         )
             .hash(state);
         (
-            self.duplicate_deliveries,
-            self.reclaims,
-            self.unreachable_reports,
+            self.duplicate_delivery_count,
+            self.reclaim_count,
+            self.unreachable_report_count,
         )
             .hash(state);
         self.violation.is_some().hash(state);

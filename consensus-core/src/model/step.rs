@@ -21,6 +21,7 @@ pub enum Action<A: Checkable> {
     /// A message arrives and also stays in flight.
     Repeat(Arc<Envelope<A::Message>>),
     /// The application at a node makes a request.
+    #[doc(alias = "Request")]
     Ask(NodeId, A::Request),
     /// All of a node's writes become durable.
     Sync(NodeId),
@@ -29,13 +30,16 @@ pub enum Action<A: Checkable> {
         /// The node.
         node: NodeId,
         /// How many unsynced records survive.
+        #[doc(alias = "surviving_record_count")]
         kept: usize,
         /// How many unsynced records there were.
+        #[doc(alias = "unsynced_record_count")]
         of: usize,
     },
     /// A node that is down restarts. Only under [`World::synchronous`].
     Start(NodeId),
     /// A timer expires.
+    #[doc(alias = "FireTimer")]
     Fire(NodeId, A::Timer),
     /// A node is asked to rewrite all its records.
     Reclaim(NodeId),
@@ -48,10 +52,14 @@ impl<A: Checkable> Clone for Action<A> {
             Self::Repeat(envelope) => Self::Repeat(envelope.clone()),
             Self::Ask(node, request) => Self::Ask(*node, request.clone()),
             Self::Sync(node) => Self::Sync(*node),
-            Self::Crash { node, kept, of } => Self::Crash {
+            Self::Crash {
+                node,
+                kept: kept_count,
+                of: unsynced_count,
+            } => Self::Crash {
                 node: *node,
-                kept: *kept,
-                of: *of,
+                kept: *kept_count,
+                of: *unsynced_count,
             },
             Self::Start(node) => Self::Start(*node),
             Self::Fire(node, timer) => Self::Fire(*node, *timer),
@@ -64,19 +72,27 @@ impl<A: Checkable> PartialEq for Action<A> {
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Deliver(a), Self::Deliver(b)) | (Self::Repeat(a), Self::Repeat(b)) => a == b,
-            (Self::Ask(a, r), Self::Ask(b, s)) => a == b && r == s,
+            (Self::Ask(node, request), Self::Ask(other_node, other_request)) => {
+                node == other_node && request == other_request
+            }
             (Self::Sync(a), Self::Sync(b))
             | (Self::Reclaim(a), Self::Reclaim(b))
             | (Self::Start(a), Self::Start(b)) => a == b,
             (
                 Self::Crash {
-                    node: a, kept: k, ..
+                    node,
+                    kept: kept_count,
+                    ..
                 },
                 Self::Crash {
-                    node: b, kept: l, ..
+                    node: other_node,
+                    kept: other_kept_count,
+                    ..
                 },
-            ) => a == b && k == l,
-            (Self::Fire(a, t), Self::Fire(b, u)) => a == b && t == u,
+            ) => node == other_node && kept_count == other_kept_count,
+            (Self::Fire(node, timer), Self::Fire(other_node, other_timer)) => {
+                node == other_node && timer == other_timer
+            }
             _ => false,
         }
     }
@@ -97,10 +113,14 @@ impl<A: Checkable> fmt::Display for Action<A> {
             ),
             Self::Ask(node, request) => write!(f, "{node}  asked for {request:?}"),
             Self::Sync(node) => write!(f, "{node}  syncs"),
-            Self::Crash { node, kept, of } => {
+            Self::Crash {
+                node,
+                kept: kept_count,
+                of: unsynced_count,
+            } => {
                 write!(
                     f,
-                    "{node}  crashes, {kept} of {of} unsynced records survive"
+                    "{node}  crashes, {kept_count} of {unsynced_count} unsynced records survive"
                 )
             }
             Self::Start(node) => write!(f, "{node}  starts again"),
@@ -124,17 +144,17 @@ impl<A: Checkable> World<A> {
     /// The initial state, in which every node has handled its first start.
     pub(super) fn initial_state(&self) -> State<A> {
         let mut state = State {
-            ids: self.nodes.iter().map(|(id, _)| *id).collect(),
+            node_ids: self.nodes.iter().map(|(id, _)| *id).collect(),
             nodes: Vec::new(),
             network: Multiset::EMPTY,
             events: Multiset::EMPTY,
             requests_made_mask: 0,
             down_mask: 0,
-            crashes: 0,
+            crash_count: 0,
             timers_fired: 0,
-            duplicate_deliveries: 0,
-            reclaims: 0,
-            unreachable_reports: 0,
+            duplicate_delivery_count: 0,
+            reclaim_count: 0,
+            unreachable_report_count: 0,
             violation: None,
         };
         state.violation = catch_panic(|| {
@@ -156,16 +176,17 @@ impl<A: Checkable> World<A> {
             return;
         }
         actions.extend(state.network.distinct().cloned().map(Action::Deliver));
-        if state.duplicate_deliveries < self.bounds.repeats {
+        if state.duplicate_delivery_count < self.bounds.repeats {
             actions.extend(state.network.distinct().cloned().map(Action::Repeat));
         }
-        for (i, (node, request)) in self.requests.iter().enumerate() {
-            if state.requests_made_mask & 1 << i == 0 && !self.is_down(state, *node) {
+        for (request_index, (node, request)) in self.requests.iter().enumerate() {
+            if state.requests_made_mask & 1 << request_index == 0 && !self.is_down(state, *node) {
                 actions.push(Action::Ask(*node, request.clone()));
             }
         }
         // Under [`World::synchronous`], a timer expires only when nothing is in flight.
-        let may_fire_timers = !self.synchronous || actions.is_empty() && self.are_all_synced(state);
+        let may_fire_timers =
+            !self.is_synchronous || actions.is_empty() && self.are_all_synced(state);
         for (id, node) in state.nodes() {
             if self.is_down(state, id) {
                 actions.push(Action::Start(id));
@@ -174,16 +195,16 @@ impl<A: Checkable> World<A> {
             if !node.unsynced_records.is_empty() {
                 actions.push(Action::Sync(id));
             }
-            if state.crashes < self.bounds.crashes {
-                let pending_count = node.unsynced_records.len();
-                let crash = |kept_records| Action::Crash {
+            if state.crash_count < self.bounds.crashes {
+                let unsynced_count = node.unsynced_records.len();
+                let crash_action = |kept_count| Action::Crash {
                     node: id,
-                    kept: kept_records,
-                    of: pending_count,
+                    kept: kept_count,
+                    of: unsynced_count,
                 };
-                actions.extend((0..=pending_count).map(crash));
+                actions.extend((0..=unsynced_count).map(crash_action));
             }
-            if state.reclaims < self.bounds.reclaims && !node.durable_records.is_empty() {
+            if state.reclaim_count < self.bounds.reclaims && !node.durable_records.is_empty() {
                 actions.push(Action::Reclaim(id));
             }
             if state.timers_fired < self.bounds.alarms && may_fire_timers {
@@ -217,24 +238,31 @@ impl<A: Checkable> World<A> {
                 self.deliver(state, envelope);
             }
             Action::Repeat(envelope) => {
-                state.duplicate_deliveries += 1;
+                state.duplicate_delivery_count += 1;
                 self.deliver(state, envelope);
             }
             Action::Ask(node, request) => {
-                let is_same_request =
-                    |(target, r): &(NodeId, A::Request)| target == node && r == request;
+                let is_same_request = |(target, listed_request): &(NodeId, A::Request)| {
+                    target == node && listed_request == request
+                };
                 // Equal requests are interchangeable, so mark the first unused one.
-                let unused_index = (0..self.requests.len()).find(|i| {
-                    state.requests_made_mask & 1 << i == 0 && is_same_request(&self.requests[*i])
+                let unused_index = (0..self.requests.len()).find(|request_index| {
+                    state.requests_made_mask & 1 << request_index == 0
+                        && is_same_request(&self.requests[*request_index])
                 });
-                state.requests_made_mask |= unused_index.map_or(0, |i| 1 << i);
+                state.requests_made_mask |=
+                    unused_index.map_or(0, |request_index| 1 << request_index);
                 self.step_node_by_id(state, *node, Cause::Request(request.clone()));
             }
             Action::Sync(node) => self.step_node_by_id(state, *node, Cause::Sync),
-            Action::Crash { node, kept, .. } => {
-                state.crashes += 1;
+            Action::Crash {
+                node,
+                kept: kept_count,
+                ..
+            } => {
+                state.crash_count += 1;
                 if let Some(node_index) = self.node_index(*node) {
-                    self.crash(state, node_index, *kept)?;
+                    self.crash(state, node_index, *kept_count)?;
                 }
             }
             Action::Start(node) => {
@@ -248,7 +276,7 @@ impl<A: Checkable> World<A> {
                 self.step_node_by_id(state, *node, Cause::FireTimer(*timer));
             }
             Action::Reclaim(node) => {
-                state.reclaims += 1;
+                state.reclaim_count += 1;
                 self.step_node_by_id(state, *node, Cause::Reclaim);
             }
         }
@@ -300,15 +328,15 @@ impl<A: Checkable> World<A> {
         &self,
         state: &mut State<A>,
         node_index: usize,
-        kept_records: usize,
+        kept_count: usize,
     ) -> Result<(), Violation> {
         let crash_step = self.cached_step(
             node_index,
             &state.nodes[node_index],
-            Cause::Crash(kept_records),
+            Cause::Crash(kept_count),
         )?;
         state.nodes[node_index] = Arc::clone(&crash_step.node);
-        if self.synchronous {
+        if self.is_synchronous {
             state.down_mask |= 1 << node_index;
             let id = self.nodes[node_index].0;
             state.network.retain(|envelope| envelope.to != id);
@@ -323,13 +351,13 @@ impl<A: Checkable> World<A> {
 pub(super) fn catch_panic(f: impl FnOnce() -> Result<(), Violation>) -> Result<(), Violation> {
     // A state left inconsistent by a panic is never used, because exploration stops at a violation.
     catch_unwind(AssertUnwindSafe(f)).unwrap_or_else(|panic| {
-        let text = panic
+        let panic_message = panic
             .downcast_ref::<String>()
             .cloned()
             .or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
         Err(Violation {
             property: "no assertion fails",
-            detail: text.unwrap_or_default(),
+            detail: panic_message.unwrap_or_default(),
         })
     })
 }

@@ -57,43 +57,43 @@ impl<F: FileFaults> FileSystem for F {
         RealFileSystem.list(dir)
     }
 
-    fn read(&self, file: &Path, limit: u64) -> io::Result<Vec<u8>> {
-        RealFileSystem.read(file, limit)
+    fn read(&self, path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+        RealFileSystem.read(path, bytes_max)
     }
 
-    fn read_written(&self, file: &Path, limit: u64) -> io::Result<(Vec<u8>, usize)> {
-        RealFileSystem.read_written(file, limit)
+    fn read_written(&self, path: &Path, bytes_max: u64) -> io::Result<(Vec<u8>, usize)> {
+        RealFileSystem.read_written(path, bytes_max)
     }
 
-    fn create(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
-        self.before(FileOperation::Create, file)?;
-        Ok(with_faults(self, file, RealFileSystem.create(file)?))
+    fn create(&self, path: &Path) -> io::Result<Box<dyn LogFile>> {
+        self.before(FileOperation::Create, path)?;
+        Ok(with_faults(self, path, RealFileSystem.create(path)?))
     }
 
-    fn open(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
-        Ok(with_faults(self, file, RealFileSystem.open(file)?))
+    fn open(&self, path: &Path) -> io::Result<Box<dyn LogFile>> {
+        Ok(with_faults(self, path, RealFileSystem.open(path)?))
     }
 
-    fn unlink(&self, file: &Path) -> io::Result<Option<Box<dyn LogFile>>> {
-        self.before(FileOperation::Remove, file)?;
-        RealFileSystem.unlink(file)
+    fn unlink(&self, path: &Path) -> io::Result<Option<Box<dyn LogFile>>> {
+        self.before(FileOperation::Remove, path)?;
+        RealFileSystem.unlink(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         RealFileSystem.rename(from, to)
     }
 
-    fn remove(&self, file: &Path) -> io::Result<()> {
-        self.before(FileOperation::Remove, file)?;
-        RealFileSystem.remove(file)
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.before(FileOperation::Remove, path)?;
+        RealFileSystem.remove(path)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         RealFileSystem.sync_dir(dir)
     }
 
-    fn lock(&self, file: &Path) -> io::Result<Option<Box<dyn Send>>> {
-        RealFileSystem.lock(file)
+    fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn Send>>> {
+        RealFileSystem.lock(path)
     }
 
     fn lock_dir(&self, dir: &Path) -> io::Result<Option<Box<dyn Send>>> {

@@ -40,16 +40,16 @@ pub trait FileSystem: Send + Sync + 'static {
     /// Reads a whole file.
     ///
     /// # Errors
-    /// `FileTooLarge`, without allocating, if it exceeds `limit` bytes.
-    fn read(&self, file: &Path, limit: u64) -> io::Result<Vec<u8>>;
+    /// `FileTooLarge`, without allocating, if it exceeds `bytes_max` bytes.
+    fn read(&self, path: &Path, bytes_max: u64) -> io::Result<Vec<u8>>;
     /// Reads a whole file, and returns an offset after which it was never written and is all zeros.
     /// Most of a small log is preallocated space, and scanning that would dominate startup time.
     /// The default returns the file's length.
     ///
     /// # Errors
     /// As [`read`](Self::read).
-    fn read_written(&self, file: &Path, limit: u64) -> io::Result<(Vec<u8>, usize)> {
-        let bytes = self.read(file, limit)?;
+    fn read_written(&self, path: &Path, bytes_max: u64) -> io::Result<(Vec<u8>, usize)> {
+        let bytes = self.read(path, bytes_max)?;
         let written_len = bytes.len();
         Ok((bytes, written_len))
     }
@@ -57,17 +57,17 @@ pub trait FileSystem: Send + Sync + 'static {
     ///
     /// # Errors
     /// Any I/O error.
-    fn create(&self, file: &Path) -> io::Result<Box<dyn LogFile>>;
+    fn create(&self, path: &Path) -> io::Result<Box<dyn LogFile>>;
     /// Opens an existing file.
     ///
     /// # Errors
     /// Any I/O error.
-    fn open(&self, file: &Path) -> io::Result<Box<dyn LogFile>>;
+    fn open(&self, path: &Path) -> io::Result<Box<dyn LogFile>>;
     /// Opens an existing file for writes that bypass the page cache (`O_DIRECT`). Their offsets,
     /// lengths and addresses are multiples of 4,096, and a [`sync`](LogFile::sync) through any
     /// handle of the file makes them durable. Returns `None` if unsupported, which is the default.
-    fn open_direct(&self, file: &Path) -> Option<Box<dyn LogFile>> {
-        let _ = file;
+    fn open_direct(&self, path: &Path) -> Option<Box<dyn LogFile>> {
+        let _ = path;
         None
     }
     /// Renames a file, replacing any file at `to`.
@@ -79,14 +79,14 @@ pub trait FileSystem: Send + Sync + 'static {
     ///
     /// # Errors
     /// Any I/O error.
-    fn remove(&self, file: &Path) -> io::Result<()>;
+    fn remove(&self, path: &Path) -> io::Result<()>;
     /// Like [`remove`](Self::remove), but may return the file, still open, if it has no other name.
     /// The caller can then free its space in steps. The default returns `None`.
     ///
     /// # Errors
     /// Any I/O error.
-    fn unlink(&self, file: &Path) -> io::Result<Option<Box<dyn LogFile>>> {
-        self.remove(file).map(|()| None)
+    fn unlink(&self, path: &Path) -> io::Result<Option<Box<dyn LogFile>>> {
+        self.remove(path).map(|()| None)
     }
     /// Makes a directory's entries durable.
     ///
@@ -98,7 +98,7 @@ pub trait FileSystem: Send + Sync + 'static {
     ///
     /// # Errors
     /// Any I/O error.
-    fn lock(&self, file: &Path) -> io::Result<Option<Box<dyn Send>>>;
+    fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn Send>>>;
     /// Like [`lock`](Self::lock), for a directory. Unlike a lock file, it cannot be deleted while
     /// the log's files remain. The default locks nothing.
     ///
@@ -113,6 +113,7 @@ pub trait FileSystem: Send + Sync + 'static {
     ///
     /// # Errors
     /// Any I/O error.
+    #[doc(alias = "capacity_bytes")]
     fn capacity(&self, dir: &Path) -> io::Result<Option<u64>> {
         let _ = dir;
         Ok(None)
@@ -122,6 +123,7 @@ pub trait FileSystem: Send + Sync + 'static {
     ///
     /// # Errors
     /// Any I/O error.
+    #[doc(alias = "free_bytes")]
     fn free(&self, dir: &Path) -> io::Result<Option<u64>> {
         let _ = dir;
         Ok(None)
@@ -175,19 +177,21 @@ pub trait LogFile: Send {
 }
 
 /// See [`FileSystem::read_written`].
-fn read_written(file: &File, limit: u64) -> io::Result<(Vec<u8>, usize)> {
+fn read_written(file: &File, bytes_max: u64) -> io::Result<(Vec<u8>, usize)> {
     let length = file.metadata()?.len();
-    if length > limit {
+    if length > bytes_max {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
     let length = usize::try_from(length).map_err(io::Error::other)?;
     // Skip the preallocated, unwritten space, which is most of a log's newest file.
     #[cfg(target_os = "linux")]
-    if let Some(sparse_contents) = read_sparse(file, length, |to| rustix::fs::seek(file, to))? {
+    if let Some(sparse_contents) =
+        read_sparse(file, length, |position| rustix::fs::seek(file, position))?
+    {
         return Ok(sparse_contents);
     }
     let mut bytes = Vec::with_capacity(length);
-    file.take(limit).read_to_end(&mut bytes)?;
+    file.take(bytes_max).read_to_end(&mut bytes)?;
     let written_len = bytes.len();
     Ok((bytes, written_len))
 }
@@ -207,20 +211,20 @@ impl FileSystem for RealFileSystem {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let mut names = Vec::new();
+        let mut file_names = Vec::new();
         for entry in fs::read_dir(dir)? {
-            names.push(entry?.file_name().to_string_lossy().into_owned());
+            file_names.push(entry?.file_name().to_string_lossy().into_owned());
         }
-        Ok(names)
+        Ok(file_names)
     }
 
-    fn read(&self, file: &Path, limit: u64) -> io::Result<Vec<u8>> {
-        self.read_written(file, limit).map(|(bytes, _)| bytes)
+    fn read(&self, path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+        self.read_written(path, bytes_max).map(|(bytes, _)| bytes)
     }
 
-    fn read_written(&self, path: &Path, limit: u64) -> io::Result<(Vec<u8>, usize)> {
+    fn read_written(&self, path: &Path, bytes_max: u64) -> io::Result<(Vec<u8>, usize)> {
         let file = File::open(path)?;
-        let read_result = read_written(&file, limit);
+        let read_result = read_written(&file, bytes_max);
         // A running node shrinks the files that it deletes, which must not look like damage.
         if file.metadata()?.nlink() == 0 && !path.exists() {
             return Err(io::ErrorKind::NotFound.into());
@@ -228,16 +232,16 @@ impl FileSystem for RealFileSystem {
         read_result
     }
 
-    fn create(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
+    fn create(&self, path: &Path) -> io::Result<Box<dyn LogFile>> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true);
         options.mode(0o600);
         options.custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed());
-        let created_file = match options.open(file) {
+        let created_file = match options.open(path) {
             // The error code for a symlink differs between systems.
-            Err(_) if file.is_symlink() => {
-                fs::remove_file(file)?;
-                options.create_new(true).open(file)?
+            Err(_) if path.is_symlink() => {
+                fs::remove_file(path)?;
+                options.create_new(true).open(path)?
             }
             result => result?,
         };
@@ -270,14 +274,14 @@ impl FileSystem for RealFileSystem {
         fs::rename(from, to)
     }
 
-    fn remove(&self, file: &Path) -> io::Result<()> {
-        fs::remove_file(file)
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        fs::remove_file(path)
     }
 
     fn unlink(&self, path: &Path) -> io::Result<Option<Box<dyn LogFile>>> {
-        let has_link_count = |file: &File, count| {
+        let has_link_count = |file: &File, link_count| {
             file.metadata()
-                .is_ok_and(|metadata| metadata.nlink() == count)
+                .is_ok_and(|metadata| metadata.nlink() == link_count)
         };
         let open_file = OpenOptions::new().write(true).open(path).ok();
         // Checked before and after, because not every file system counts links.
@@ -351,24 +355,24 @@ fn read_sparse(
     let is_unsupported = |error| matches!(error, Errno::INVAL | Errno::OPNOTSUPP | Errno::NOSYS);
     // The kernel maps these zero pages lazily.
     let mut bytes = std::vec![0; length];
-    let end = length as u64;
+    let file_end = length as u64;
     let (mut offset, mut data_end) = (0, 0);
-    while offset < end {
+    while offset < file_end {
         let extent = match seek(SeekFrom::Data(offset)) {
             // Nothing but holes up to the end.
-            Err(Errno::NXIO) => Ok((end, end)),
+            Err(Errno::NXIO) => Ok((file_end, file_end)),
             data_start => data_start
                 .and_then(|data_start| Ok((data_start, seek(SeekFrom::Hole(data_start))?))),
         };
         let (data_start, hole_start) = match extent {
-            Ok((data_start, hole_start)) => (data_start.min(end), hole_start.min(end)),
+            Ok((data_start, hole_start)) => (data_start.min(file_end), hole_start.min(file_end)),
             Err(error) if is_unsupported(error) => {
                 seek(SeekFrom::Start(0))?;
                 return Ok(None);
             }
             Err(error) => return Err(error.into()),
         };
-        if data_start > offset || hole_start < end {
+        if data_start > offset || hole_start < file_end {
             // Disable readahead. Cached pages count as data, and reading them triggers more
             // readahead, so the whole preallocated space would be read.
             let _ = rustix::fs::fadvise(file, 0, None, Advice::Random);
@@ -401,8 +405,8 @@ impl LogFile for RealFile {
         use io::ErrorKind::{NotADirectory, NotFound, StaleNetworkFileHandle};
         // The inode number of an open file cannot be reused, so a copy always has another one.
         let inode = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
-        let compare = || Ok(inode(self.0.metadata()?) == inode(fs::metadata(path)?));
-        compare().or_else(|error: io::Error| match error.kind() {
+        let has_same_inode = || Ok(inode(self.0.metadata()?) == inode(fs::metadata(path)?));
+        has_same_inode().or_else(|error: io::Error| match error.kind() {
             NotFound | NotADirectory | StaleNetworkFileHandle => Ok(false),
             _ => Err(error),
         })
@@ -446,7 +450,7 @@ impl LogFile for RealFile {
             use rustix::io::Errno;
             match rustix::fs::fallocate(&self.0, rustix::fs::FallocateFlags::empty(), 0, length) {
                 Err(Errno::NOTSUP | Errno::OPNOTSUPP | Errno::INVAL) => {}
-                allocated => return Ok(allocated?),
+                allocation_result => return Ok(allocation_result?),
             }
         }
         self.0.set_len(length)
@@ -520,7 +524,9 @@ mod tests {
         file.sync_all()?;
         rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?;
         let hole_offset = rustix::fs::seek(&file, SeekFrom::Hole(0))?;
-        let contents = read_sparse(&file, PREALLOCATED_BYTES, |to| rustix::fs::seek(&file, to))?;
+        let contents = read_sparse(&file, PREALLOCATED_BYTES, |position| {
+            rustix::fs::seek(&file, position)
+        })?;
         let (bytes, written_len) = contents.expect("the system knows its holes");
         assert_eq!(
             (
@@ -542,7 +548,9 @@ mod tests {
         RealFile(file.try_clone()?).allocate(PREALLOCATED_BYTES as u64)?;
         let hole_offset = || rustix::fs::seek(&file, SeekFrom::Hole(0));
         let hole_offset_before = hole_offset()?;
-        read_sparse(&file, PREALLOCATED_BYTES, |to| rustix::fs::seek(&file, to))?;
+        read_sparse(&file, PREALLOCATED_BYTES, |position| {
+            rustix::fs::seek(&file, position)
+        })?;
         assert!(
             hole_offset()? <= hole_offset_before + HOLE_PROBE_BYTES,
             "{}",
@@ -554,11 +562,11 @@ mod tests {
     /// Fails with `error` after the file position has moved.
     fn read_with_failing_seek(file: &File, error: Errno) -> io::Result<Option<(Vec<u8>, usize)>> {
         let seek_count = Cell::new(0);
-        read_sparse(file, 5, |to| {
+        read_sparse(file, 5, |position| {
             seek_count.set(seek_count.get() + 1);
             match seek_count.get() {
                 2 => Err(error),
-                _ => rustix::fs::seek(file, to),
+                _ => rustix::fs::seek(file, position),
             }
         })
     }
@@ -575,11 +583,11 @@ mod tests {
     fn a_reported_hole_that_contains_data_is_not_trusted() {
         for reported_data_end in [0, 2] {
             let mut file = small_file();
-            let contents = read_sparse(&file, 5, |to| match to {
+            let contents = read_sparse(&file, 5, |position| match position {
                 SeekFrom::Data(offset) if offset < reported_data_end => Ok(offset),
                 SeekFrom::Data(_) => Err(Errno::NXIO),
                 SeekFrom::Hole(_) => Ok(reported_data_end),
-                to => rustix::fs::seek(&file, to),
+                position => rustix::fs::seek(&file, position),
             });
             assert_eq!(contents.expect("this is no failure"), None);
             let mut bytes = Vec::new();

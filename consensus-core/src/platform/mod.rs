@@ -21,12 +21,14 @@ use std::{
 };
 
 /// One process of a simulation.
+#[doc(alias = "SimulatedProcess")]
 pub trait Simulated: Any + Send + Sync + core::fmt::Debug {
     /// The monotonic clock, for code that does not depend on tokio.
     fn now(&self) -> Instant;
     /// The wall clock, which may jump.
     fn wall_clock(&self) -> SystemTime;
     /// The total time for which the machine has been suspended.
+    #[doc(alias = "suspended_duration")]
     fn suspended(&self) -> Duration;
     /// Fills `bytes` from the seed.
     fn fill_random(&self, bytes: &mut [u8]);
@@ -55,32 +57,35 @@ pub trait Worker: Send + Sync {
 
 #[cfg(feature = "simulated-platform")]
 std::thread_local! {
-    static CURRENT: core::cell::RefCell<Option<Arc<dyn Simulated>>> =
+    static CURRENT_PROCESS: core::cell::RefCell<Option<Arc<dyn Simulated>>> =
         const { core::cell::RefCell::new(None) };
 }
 
-/// Runs `work` as part of `process`.
+/// Runs `job` as part of `process`.
 #[cfg(feature = "simulated-platform")]
-pub fn enter<T>(process: Arc<dyn Simulated>, work: impl FnOnce() -> T) -> T {
+pub fn enter<T>(process: Arc<dyn Simulated>, job: impl FnOnce() -> T) -> T {
     struct RestoreGuard(Option<Arc<dyn Simulated>>);
     impl Drop for RestoreGuard {
         fn drop(&mut self) {
-            CURRENT.set(self.0.take());
+            CURRENT_PROCESS.set(self.0.take());
         }
     }
-    let _restore = RestoreGuard(CURRENT.replace(Some(process)));
-    work()
+    let _restore = RestoreGuard(CURRENT_PROCESS.replace(Some(process)));
+    job()
 }
 
 /// The simulated process that this thread is running, if any.
 #[inline]
 #[must_use]
+#[doc(alias = "simulated_process")]
 pub fn simulated() -> Option<Arc<dyn Simulated>> {
     #[cfg(feature = "simulated-platform")]
-    let current = CURRENT.try_with(|current| current.borrow().clone()).ok()?;
+    let current_process = CURRENT_PROCESS
+        .try_with(|current_process| current_process.borrow().clone())
+        .ok()?;
     #[cfg(not(feature = "simulated-platform"))]
-    let current = None;
-    current
+    let current_process = None;
+    current_process
 }
 
 /// The wall clock.
@@ -92,28 +97,29 @@ pub fn wall_clock() -> SystemTime {
 /// The file system that a node uses unless its settings name another.
 #[cfg(feature = "wal")]
 #[must_use]
+#[doc(alias = "file_system")]
 pub fn files() -> Arc<dyn FileSystem> {
     simulated().map_or_else(|| Arc::new(RealFileSystem) as _, |process| process.files())
 }
 
-/// Runs `work` on a blocking thread of the current runtime. A simulation runs it as a task, after
+/// Runs `job` on a blocking thread of the current runtime. A simulation runs it as a task, after
 /// a random delay.
 ///
 /// # Panics
 /// Outside a tokio runtime.
 #[cfg(feature = "runtime")]
 pub fn spawn_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
+    job: impl FnOnce() -> T + Send + 'static,
 ) -> tokio::task::JoinHandle<T> {
     // Boxed, so that tokio's task code is compiled once for each result and not for each closure.
-    let work: std::boxed::Box<dyn FnOnce() -> T + Send> = std::boxed::Box::new(work);
+    let job: std::boxed::Box<dyn FnOnce() -> T + Send> = std::boxed::Box::new(job);
     #[cfg(feature = "simulated-platform")]
     if let Some(process) = simulated() {
         let latency = process.blocking_latency();
         return tokio::spawn(async move {
             tokio::time::sleep(latency).await;
-            work()
+            job()
         });
     }
-    tokio::task::spawn_blocking(work)
+    tokio::task::spawn_blocking(job)
 }

@@ -40,10 +40,12 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     const CONTRACT: Contract;
     /// Properties that may be violated under faults [`outside`](Self::outside) its fault model.
     /// Harnesses report that as expected, and as a violation under any other faults.
+    #[doc(alias = "EXPECTED_VIOLATIONS")]
     const EXPECTED: &'static [&'static str] = &[];
     /// Whether its group can readmit a node that has lost its disk. That node is then
     /// [configured](Self::config) with the other initial members. Default: true for a replicated
     /// log.
+    #[doc(alias = "SUPPORTS_READMISSION")]
     const READMITS: bool = matches!(Self::CONTRACT, Contract::ReplicatedLog);
     /// Whether the protocol implements [`set_own_disk`](Self::set_own_disk) and
     /// [`rosters`](Self::rosters). Default: no; drivers then use the membership that the service
@@ -95,11 +97,13 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
 
     /// Random options for one simulator seed, which make rare paths common (tiny batches, thrifty
     /// quorums, needless back-off). `rng` draws uniformly from a range.
+    #[doc(alias = "random_options")]
     fn draw(members: &Members, rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Self::Options;
 
     /// The options of one node in a simulation with an operator. They differ from `cluster_options` in
     /// settings that need not be equal on all nodes, and leave membership changes to the operator.
     /// Default: the options of the cluster.
+    #[doc(alias = "random_node_options")]
     fn draw_for_node(
         cluster_options: &Self::Options,
         rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
@@ -113,6 +117,7 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     ///
     /// For [`Contract::AtomicCommit`] the simulator requires all members, because its default
     /// workload of transfers involves every node.
+    #[doc(alias = "required_member_count")]
     fn needed(options: &Self::Options, members: &Members) -> usize {
         let _ = options;
         majority(members.count())
@@ -120,6 +125,7 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
 
     /// Faults outside the protocol's fault model under these options. They are injected only when
     /// requested by name.
+    #[doc(alias = "faults_outside_model")]
     fn outside(options: &Self::Options) -> &'static [FaultKind] {
         let _ = options;
         &[]
@@ -167,22 +173,23 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         None
     }
 
-    /// Like [`recover`](Protocol::recover), but the replicated log keeps only about `log_memory`
+    /// Like [`recover`](Protocol::recover), but the replicated log keeps only about `log_bytes_max`
     /// bytes of entries in memory, during recovery and afterwards. The driver must then serve the
     /// reads that [`evictions`](Self::evictions) ask for. Default: the limit applies only
     /// after recovery.
     ///
     /// # Errors
     /// The same as [`recover`](Protocol::recover).
+    #[doc(alias = "recover_with_memory_limit")]
     fn recover_within(
         config: Self::Config,
         boot: Boot,
         records: impl IntoIterator<Item = (Lsn, Self::Record)>,
-        log_memory: usize,
+        log_bytes_max: usize,
     ) -> Result<Self, RecoverError> {
         let mut protocol = Self::recover(config, boot, records)?;
         for (_, eviction) in protocol.evictions() {
-            eviction.set_bytes_max(log_memory);
+            eviction.set_bytes_max(log_bytes_max);
         }
         Ok(protocol)
     }
@@ -208,6 +215,7 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
 
     /// The index of the current membership entry. `None` while the initial membership is in effect,
     /// and for contracts without membership changes.
+    #[doc(alias = "membership_index")]
     fn membership(&self) -> Option<Index> {
         None
     }
@@ -238,6 +246,7 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
 
     /// The records that bootstrap a node with `history` instead of an empty log. All initial
     /// members must write the same ones. `None` for contracts without a log.
+    #[doc(alias = "bootstrap_records")]
     fn founded_on(history: &History) -> Option<Vec<Self::Record>> {
         let _ = history;
         None
@@ -245,6 +254,7 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
 
     /// Converts any protocol's epoch into one of this protocol that is at least as high, so that a
     /// group can be bootstrapped from another protocol's state.
+    #[doc(alias = "convert_epoch")]
     fn own_epoch(epoch: Epoch) -> Epoch {
         epoch
     }
@@ -271,6 +281,7 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     /// Whether the driver scales this timer with the round trip. Default true. Return false for an
     /// interval that other nodes rely on, such as a leader's heartbeat, which then grows only while
     /// hundreds of a host's groups are [awake](Self::is_awake).
+    #[doc(alias = "is_timer_scaled")]
     fn is_stretched(timer: Self::Timer) -> bool {
         let _ = timer;
         true
@@ -314,7 +325,7 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     /// The epoch of the known [leader](Self::leader), by which clients tell a new leader from an
     /// old one. Default: the epoch of its [log](Self::view), or zero.
     fn leader_epoch(&self) -> Epoch {
-        self.view().map_or(Epoch::ZERO, |log| log.epoch)
+        self.view().map_or(Epoch::ZERO, |log_view| log_view.epoch)
     }
 
     /// Called during shutdown, after all calls are completed. A leader whose contract has no
@@ -397,6 +408,7 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     /// Adapts `options` to a transport whose messages have at most `message_bytes`. The default
     /// changes nothing.
     #[must_use]
+    #[doc(alias = "with_message_limit")]
     fn within(options: Self::Options, message_bytes: usize) -> Self::Options {
         let _ = message_bytes;
         options
@@ -410,12 +422,12 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         false
     }
 
-    /// Whether `newer` tells its receiver everything that `delayed` does. A driver then drops
-    /// `delayed`, a message to the same node that [can wait](crate::Wire::can_wait).
+    /// Whether `newer_message` tells its receiver everything that `delayed_message` does. A driver then drops
+    /// `delayed_message`, a message to the same node that [can wait](crate::Wire::can_wait).
     #[doc(hidden)]
     #[must_use]
-    fn supersedes(newer: &Self::Message, delayed: &Self::Message) -> bool {
-        let _ = (newer, delayed);
+    fn supersedes(newer_message: &Self::Message, delayed_message: &Self::Message) -> bool {
+        let _ = (newer_message, delayed_message);
         false
     }
 

@@ -38,12 +38,14 @@ impl Backoff {
 
     /// Records a response in this round. The wait shrinks by only one round, because the next
     /// response may be just as slow.
+    #[doc(alias = "record_response")]
     pub fn answered(&mut self) {
         self.wait_rounds = self.min_rounds.max(self.wait_rounds - 1);
         self.remaining_rounds = self.wait_rounds;
     }
 
     /// Records a round without a response. Returns whether another attempt is due.
+    #[doc(alias = "record_round_without_response")]
     pub fn is_due(&mut self) -> bool {
         self.remaining_rounds -= 1;
         if self.remaining_rounds > 0 {
@@ -76,8 +78,8 @@ mod tests {
     #[test]
     fn no_wait_is_longer_than_64_rounds() {
         let mut backoff = Backoff::new(1);
-        let attempts = (0..1_000).filter(|_| backoff.is_due()).count();
-        assert!((15..30).contains(&attempts), "{attempts}");
+        let attempt_count = (0..1_000).filter(|_| backoff.is_due()).count();
+        assert!((15..30).contains(&attempt_count), "{attempt_count}");
         assert!((0..64).any(|_| backoff.is_due()));
     }
 }

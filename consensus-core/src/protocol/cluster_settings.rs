@@ -14,14 +14,14 @@ pub fn conflicting_setting<'a>(
     local_value: &str,
     remote_settings: &'a BTreeMap<String, String>,
 ) -> Option<(&'a str, &'a str)> {
-    let exceeds = |value: &str, limit: &str| match [value, limit].map(quantity::duration) {
+    let exceeds_limit = |value: &str, limit: &str| match [value, limit].map(quantity::duration) {
         [Ok(value), Ok(limit)] => value > limit,
         _ => value != limit,
     };
     if let Some(limited_name) = name.strip_suffix(LIMIT_SUFFIX) {
         let remote_value = remote_settings
             .get(limited_name)
-            .filter(|remote_value| exceeds(remote_value, local_value))?;
+            .filter(|remote_value| exceeds_limit(remote_value, local_value))?;
         return Some((limited_name, remote_value));
     }
     let remote_value = match remote_settings.get(name) {
@@ -30,7 +30,7 @@ pub fn conflicting_setting<'a>(
         }
         None => remote_settings
             .get(&format!("{name}{LIMIT_SUFFIX}"))
-            .filter(|limit| exceeds(local_value, limit)),
+            .filter(|limit| exceeds_limit(local_value, limit)),
     };
     Some((name, remote_value?))
 }

@@ -57,14 +57,14 @@ impl Dependency {
         if self.nodes.len() - unreachable_nodes.len() >= self.required_count {
             return Ok(());
         }
-        let plural = if unreachable_nodes.len() == 1 {
+        let plural_suffix = if unreachable_nodes.len() == 1 {
             ""
         } else {
             "s"
         };
         let (name, unreachable_nodes) = (&self.name, unreachable_nodes.join(", "));
         Err(format!(
-            "cannot reach {name}: no connection to node{plural} {unreachable_nodes}"
+            "cannot reach {name}: no connection to node{plural_suffix} {unreachable_nodes}"
         ))
     }
 }

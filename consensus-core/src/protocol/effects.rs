@@ -7,6 +7,7 @@ use core::{fmt, hash, ops::RangeInclusive, time::Duration};
 /// The reasons for which a message or event may skip the wait for the disk. The list is exhaustive,
 /// and traces print the reason.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[doc(alias = "EarlySendReason")]
 pub enum Early {
     /// A request made under a term, ballot or transaction ID that is already durable on this node,
     /// in the record with the given LSN. The call asserts that this record is durable. The rest of
@@ -90,13 +91,13 @@ impl<P: Protocol> Effects<P> {
         self.last_lsn
     }
 
-    /// Declares that the records before `before` are no longer needed. The log may delete them once
+    /// Declares that the records before `before_lsn` are no longer needed. The log may delete them once
     /// every record written so far is durable. That includes lazy records, for which
     /// [`send`](Self::send) and [`emit`](Self::emit) do not wait. Recovery still replays released
     /// records until the log has deleted them.
     #[inline]
-    pub fn release(&mut self, before: Lsn) {
-        self.release_before = self.release_before.max(Some(before));
+    pub fn release(&mut self, before_lsn: Lsn) {
+        self.release_before = self.release_before.max(Some(before_lsn));
     }
 
     /// Sends `message` once every forced record of this batch and of earlier batches is durable.
@@ -139,7 +140,7 @@ impl<P: Protocol> Effects<P> {
         hot_vec::push(&mut self.events, event);
     }
 
-    /// Sets `timer` to fire once, after a delay that the driver picks at random from `delay`. Takes
+    /// Sets `timer` to fire once, after a delay that the driver picks at random from `delay_range`. Takes
     /// effect at the end of the batch, without waiting for the disk. The last call for a timer
     /// wins.
     ///
@@ -147,8 +148,8 @@ impl<P: Protocol> Effects<P> {
     /// delivered for its old deadline, even if that deadline has already passed. Leases depend on
     /// this: a stale timeout would let a node vote against a leader that it has just acknowledged.
     #[inline]
-    pub fn set_timer(&mut self, timer: P::Timer, delay: RangeInclusive<Duration>) {
-        hot_vec::push(&mut self.timers, (timer, Some(delay)));
+    pub fn set_timer(&mut self, timer: P::Timer, delay_range: RangeInclusive<Duration>) {
+        hot_vec::push(&mut self.timers, (timer, Some(delay_range)));
     }
 
     /// Cancels `timer`. It may still be delivered in the current batch, but never in a later one.
@@ -160,6 +161,7 @@ impl<P: Protocol> Effects<P> {
     /// The highest durable LSN as of this batch.
     #[inline]
     #[must_use]
+    #[doc(alias = "durable_lsn")]
     pub const fn durable(&self) -> Lsn {
         self.durable_lsn
     }
@@ -167,6 +169,7 @@ impl<P: Protocol> Effects<P> {
     /// The LSN of the newest record, forced or lazy.
     #[inline]
     #[must_use]
+    #[doc(alias = "last_lsn")]
     pub const fn last(&self) -> Lsn {
         self.last_lsn
     }

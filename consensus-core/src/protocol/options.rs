@@ -47,35 +47,39 @@ impl<O> NamedOption<O> {
 
     /// One of `choices`, which are separated by `|` and begin with the default.
     ///
-    /// `set` must assign every field that the choice determines, including those that keep their
+    /// `set_value` must assign every field that the choice determines, including those that keep their
     /// default: in the simulator it overrides options that were drawn at random.
     #[must_use]
-    pub const fn choice(name: &'static str, choices: &'static str, set: fn(&mut O, &str)) -> Self {
-        Self::new(name, Setter::Choice(choices, set))
+    pub const fn choice(
+        name: &'static str,
+        choices: &'static str,
+        set_value: fn(&mut O, &str),
+    ) -> Self {
+        Self::new(name, Setter::Choice(choices, set_value))
     }
 
     /// A whole number.
     #[must_use]
-    pub const fn number(name: &'static str, set: fn(&mut O, usize)) -> Self {
-        Self::new(name, Setter::Number(set))
+    pub const fn number(name: &'static str, set_value: fn(&mut O, usize)) -> Self {
+        Self::new(name, Setter::Number(set_value))
     }
 
     /// A whole number from 0 to 100.
     #[must_use]
-    pub const fn percent(name: &'static str, set: fn(&mut O, u8)) -> Self {
-        Self::new(name, Setter::Percent(set))
+    pub const fn percent(name: &'static str, set_value: fn(&mut O, u8)) -> Self {
+        Self::new(name, Setter::Percent(set_value))
     }
 
     /// A [size](quantity::size).
     #[must_use]
-    pub const fn bytes(name: &'static str, set: fn(&mut O, usize)) -> Self {
-        Self::new(name, Setter::Bytes(set))
+    pub const fn bytes(name: &'static str, set_value: fn(&mut O, usize)) -> Self {
+        Self::new(name, Setter::Bytes(set_value))
     }
 
     /// A [duration](quantity::duration) above zero.
     #[must_use]
-    pub const fn time(name: &'static str, set: fn(&mut O, Duration)) -> Self {
-        Self::new(name, Setter::Time(set))
+    pub const fn time(name: &'static str, set_value: fn(&mut O, Duration)) -> Self {
+        Self::new(name, Setter::Time(set_value))
     }
 
     /// Rejects the option unless `is_met` holds for the options set before it.
@@ -114,27 +118,29 @@ impl<O> NamedOption<O> {
             return None;
         }
         match self.setter {
-            Setter::Choice(choices, set) => {
-                set(options, choices.split('|').find(|choice| *choice == value)?)
+            Setter::Choice(choices, set_value) => {
+                set_value(options, choices.split('|').find(|choice| *choice == value)?)
             }
-            Setter::Number(set) => set(options, value.parse().ok()?),
-            Setter::Percent(set) => set(
+            Setter::Number(set_value) => set_value(options, value.parse().ok()?),
+            Setter::Percent(set_value) => set_value(
                 options,
                 value.parse().ok().filter(|percent| *percent <= 100)?,
             ),
-            Setter::Bytes(set) => set(options, quantity::size(value).ok()?.try_into().ok()?),
-            Setter::Time(set) => set(
+            Setter::Bytes(set_value) => {
+                set_value(options, quantity::size(value).ok()?.try_into().ok()?)
+            }
+            Setter::Time(set_value) => set_value(
                 options,
                 quantity::duration(value)
                     .ok()
-                    .filter(|time| !time.is_zero())?,
+                    .filter(|duration| !duration.is_zero())?,
             ),
         }
         Some(())
     }
 
     fn describe_expected_value(&self) -> String {
-        let kind = match self.setter {
+        let value_description = match self.setter {
             Setter::Choice(choices, _) => choices,
             Setter::Number(_) => "a number",
             Setter::Percent(_) => "a number from 0 to 100",
@@ -142,8 +148,8 @@ impl<O> NamedOption<O> {
             Setter::Time(_) => "a time such as 20ms",
         };
         match self.requirement {
-            Some((description, _)) => format!("{kind}, and requires {description}"),
-            None => kind.to_string(),
+            Some((description, _)) => format!("{value_description}, and requires {description}"),
+            None => value_description.to_string(),
         }
     }
 }

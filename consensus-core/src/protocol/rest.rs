@@ -20,12 +20,14 @@ const ACCEPTANCE_FLAG: u64 = 1 << 62;
 
 /// Sets the flag with which a heartbeat offers to quiesce.
 #[must_use]
+#[doc(alias = "with_offer_flag")]
 pub const fn offer(round: u64) -> u64 {
     round | OFFER_FLAG
 }
 
 /// Sets the flag with which a response accepts the offer.
 #[must_use]
+#[doc(alias = "with_acceptance_flag")]
 pub const fn acceptance(round: u64) -> u64 {
     round | ACCEPTANCE_FLAG
 }
@@ -44,6 +46,7 @@ pub const fn is_acceptance(round: u64) -> bool {
 
 /// The round number without the flags.
 #[must_use]
+#[doc(alias = "round_number")]
 pub const fn number(round: u64) -> u64 {
     round & !(OFFER_FLAG | ACCEPTANCE_FLAG)
 }
@@ -67,6 +70,7 @@ pub const fn wakes(request: &Request) -> bool {
 
 /// How long a quiesced follower waits before it asks its leader for a heartbeat, in case an
 /// unreachability report from its driver was lost.
+#[doc(alias = "LEADER_CHECK_INTERVAL")]
 pub const CHECK: RangeInclusive<Duration> = Duration::from_secs(60)..=Duration::from_secs(120);
 
 /// A leader's progress towards quiescence.
@@ -107,6 +111,7 @@ impl LeaderRest {
 
     /// Call when a heartbeat is due. Returns whether the heartbeat should offer to quiesce: the
     /// group `is_idle` now and was idle at the previous `idle_heartbeats_min` heartbeats.
+    #[doc(alias = "should_offer")]
     pub const fn offers(&mut self, is_idle: bool, idle_heartbeats_min: u8) -> bool {
         if !is_idle {
             self.busy();
@@ -120,6 +125,7 @@ impl LeaderRest {
     }
 
     /// Records that the heartbeat of `round` is sent, and whether it is an offer.
+    #[doc(alias = "record_heartbeat")]
     pub const fn heartbeat(&mut self, round: u64, has_offer: bool) {
         self.last_was_offer = has_offer;
         if !has_offer {
@@ -132,6 +138,7 @@ impl LeaderRest {
     /// Whether an acceptance of the heartbeat of `round` is still valid. If anything else has been
     /// sent since, the follower may have woken up.
     #[must_use]
+    #[doc(alias = "is_acceptance_valid")]
     pub const fn counts(&self, round: u64) -> bool {
         self.first_offer_round > 0 && round >= self.first_offer_round
     }
@@ -144,6 +151,7 @@ impl LeaderRest {
     }
 
     /// Records that the leader has a request, which restarts the idle count.
+    #[doc(alias = "record_request")]
     pub const fn busy(&mut self) {
         self.idle_heartbeats = 0;
         self.first_offer_round = 0;
@@ -155,11 +163,13 @@ impl LeaderRest {
     }
 
     /// Quiesces the leader. Call once every member that is not away has accepted.
+    #[doc(alias = "quiesce")]
     pub const fn begin(&mut self) {
         self.is_quiescent = true;
     }
 
     /// Wakes the leader. Returns whether it was quiesced.
+    #[doc(alias = "wake")]
     pub const fn end(&mut self) -> bool {
         if self.is_quiescent {
             self.first_offer_round = 0;

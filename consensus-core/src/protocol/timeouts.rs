@@ -39,6 +39,7 @@ impl Timeouts {
     /// The timeouts allow `round_trip_max` for these two writes. A driver with a slower disk adds
     /// the excess to the measured round trip.
     #[must_use]
+    #[doc(alias = "with_disk_waits")]
     pub const fn behind_disks(self) -> Self {
         Self {
             wait_for_disks: true,
@@ -48,6 +49,7 @@ impl Timeouts {
 
     /// Allows the driver to stretch the timeouts if they `are_defaults`.
     #[must_use]
+    #[doc(alias = "scaled_if")]
     pub const fn stretched_when(self, are_defaults: bool) -> Self {
         Self {
             are_scalable: are_defaults,
@@ -82,6 +84,7 @@ impl Timeouts {
 
     /// Whether the driver stretches the timeouts on slower links.
     #[must_use]
+    #[doc(alias = "are_scalable")]
     pub const fn are_stretched(&self) -> bool {
         self.are_scalable
     }
@@ -104,6 +107,7 @@ impl Timeouts {
 
     /// The value that the option would need for the given round trip.
     #[must_use]
+    #[doc(alias = "required_value")]
     pub fn needed(&self, round_trip: Duration) -> Duration {
         let scalable_timeouts = self.stretched_when(true);
         self.value.mul_f64(scalable_timeouts.stretch(round_trip))
@@ -112,10 +116,11 @@ impl Timeouts {
     /// Combines two sets of timeouts that share a driver. The one that tolerates the shorter round
     /// trip determines the limit.
     #[must_use]
+    #[doc(alias = "combine")]
     pub fn and(self, other: Self) -> Self {
         let are_scalable = self.are_scalable && other.are_scalable;
         let wait_for_disks = self.wait_for_disks || other.wait_for_disks;
-        let tighter = if other.round_trip_max < self.round_trip_max {
+        let tighter_timeouts = if other.round_trip_max < self.round_trip_max {
             other
         } else {
             self
@@ -123,7 +128,7 @@ impl Timeouts {
         Self {
             are_scalable,
             wait_for_disks,
-            ..tighter
+            ..tighter_timeouts
         }
     }
 }
@@ -142,9 +147,9 @@ mod tests {
     fn only_default_timeouts_are_scaled_and_never_shortened() {
         let scaled_timeout =
             |timeouts: Timeouts, round_trip| ms(150).mul_f64(timeouts.stretch(round_trip));
-        let defaults = ELECTION_TIMEOUTS.stretched_when(true);
-        assert_eq!(scaled_timeout(defaults, ms(600)), ms(1_800));
-        assert_eq!(scaled_timeout(defaults, ms(1)), ms(150));
+        let default_timeouts = ELECTION_TIMEOUTS.stretched_when(true);
+        assert_eq!(scaled_timeout(default_timeouts, ms(600)), ms(1_800));
+        assert_eq!(scaled_timeout(default_timeouts, ms(1)), ms(150));
         assert_eq!(scaled_timeout(ELECTION_TIMEOUTS, ms(600)), ms(150));
         assert_eq!(ELECTION_TIMEOUTS.needed(ms(600)), ms(1_800));
         assert_eq!(ELECTION_TIMEOUTS.needed(ms(1)), ms(150));

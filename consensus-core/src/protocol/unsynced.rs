@@ -32,6 +32,7 @@ impl<T> Unsynced<T> {
 
     /// Advances the durable LSN to `durable_lsn` and yields, in order, the facts that have become true.
     #[inline]
+    #[doc(alias = "take_durable")]
     pub fn settle(&mut self, durable_lsn: Lsn) -> impl Iterator<Item = T> + '_ {
         self.durable_lsn = durable_lsn;
         core::iter::from_fn(move || {
@@ -46,13 +47,14 @@ impl<T> Unsynced<T> {
     /// Like [`settle`](Self::settle), but returns only the newest fact that has become true. For
     /// facts that supersede each other.
     #[inline]
+    #[doc(alias = "take_newest_durable")]
     pub fn settle_newest(&mut self, durable_lsn: Lsn) -> Option<T> {
         self.settle(durable_lsn).last()
     }
 
-    /// Drops the facts for which `keep` returns `false`.
-    pub fn retain(&mut self, mut keep: impl FnMut(&T) -> bool) {
-        self.pending_facts.retain(|(_, fact)| keep(fact));
+    /// Drops the facts for which `should_keep` returns `false`.
+    pub fn retain(&mut self, mut should_keep: impl FnMut(&T) -> bool) {
+        self.pending_facts.retain(|(_, fact)| should_keep(fact));
     }
 
     /// Whether no fact is waiting.
@@ -86,6 +88,7 @@ impl<T: Hash> Hash for Unsynced<T> {
 /// Tracks whether the record that stores an authority (a term or a ballot) is durable. Equality and
 /// hashing use only the record's distance from the durable LSN, so all durable values are equal.
 #[derive(Clone, Copy, Debug)]
+#[doc(alias = "AuthorityDurability")]
 pub struct Since {
     lsn: Lsn,
     records_until_durable: u64,
@@ -103,6 +106,7 @@ impl Since {
 
     /// Reports that all records up to `durable_lsn` are durable.
     #[inline]
+    #[doc(alias = "on_durable")]
     pub const fn settle(&mut self, durable_lsn: Lsn) {
         self.records_until_durable = self.lsn.beyond(durable_lsn);
     }

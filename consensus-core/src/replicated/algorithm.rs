@@ -65,8 +65,8 @@ impl<H: Hosting> Algorithm for Replicated<H> {
         }
     }
 
-    fn supersedes(newer: &Self::Message, delayed: &Self::Message) -> bool {
-        newer.supersedes(delayed, H::Group::supersedes)
+    fn supersedes(newer_message: &Self::Message, delayed_message: &Self::Message) -> bool {
+        newer_message.supersedes(delayed_message, H::Group::supersedes)
     }
 
     /// Machines without a replica learn the leader only through transactions.
@@ -108,8 +108,8 @@ impl<H: Hosting> Algorithm for Replicated<H> {
     }
 
     fn needed(options: &Options<H>, members: &Members) -> usize {
-        let outer_needed_count = H::Outer::needed(&H::outer(&options.outer), members);
-        H::Group::needed(&options.group, members).max(outer_needed_count)
+        let outer_required_count = H::Outer::needed(&H::outer(&options.outer), members);
+        H::Group::needed(&options.group, members).max(outer_required_count)
     }
 
     fn outside(options: &Options<H>) -> &'static [FaultKind] {
@@ -140,7 +140,7 @@ impl<H: Hosting> Algorithm for Replicated<H> {
     }
 
     fn unresolved(&self) -> Option<Unresolved> {
-        let local_unresolved = self.local.protocol.unresolved()?;
+        let local_unresolved = self.local_node.protocol.unresolved()?;
         // The hosted node may be a coordinator whose decisions await acknowledgements.
         let hosted_unresolved = self.replica().and_then(|host| host.hosted_node());
         let hosted_unresolved = hosted_unresolved.and_then(Algorithm::unresolved);

@@ -26,9 +26,9 @@ pub(super) struct PendingCheckpoint {
     /// The start of the record's encoding, as [`Algorithm::begin_checkpoint`] returned it.
     ///
     /// [`Algorithm::begin_checkpoint`]: crate::Algorithm::begin_checkpoint
-    slices: [Bytes; 2],
+    encoding_slices: [Bytes; 2],
     part_bytes: usize,
-    /// The bytes of `slices` that are proposed.
+    /// The bytes of `encoding_slices` that are proposed.
     pub(super) proposed_bytes: usize,
     /// The bytes by which the checkpoint is behind its share of the proposals.
     lag_bytes: usize,
@@ -36,10 +36,10 @@ pub(super) struct PendingCheckpoint {
 }
 
 impl PendingCheckpoint {
-    pub(super) fn new(incarnation: Boot, slices: [Bytes; 2], part_bytes: usize) -> Self {
+    pub(super) fn new(incarnation: Boot, encoding_slices: [Bytes; 2], part_bytes: usize) -> Self {
         Self {
             incarnation,
-            slices,
+            encoding_slices,
             part_bytes: part_bytes.min(PART_BYTES_MAX),
             proposed_bytes: 0,
             lag_bytes: 0,
@@ -50,7 +50,7 @@ impl PendingCheckpoint {
     /// Whether no further part will be proposed, so that the hosted node must log the checkpoint.
     pub(super) fn is_finished(&self) -> bool {
         self.is_interrupted
-            || self.proposed_bytes == self.slices.iter().map(Bytes::len).sum::<usize>()
+            || self.proposed_bytes == self.encoding_slices.iter().map(Bytes::len).sum::<usize>()
     }
 
     /// Whether to propose a part now. One part is always in flight, and under load the checkpoint
@@ -61,7 +61,7 @@ impl PendingCheckpoint {
 
     /// The start of the record's encoding.
     pub(super) fn encoding(&self) -> Rope {
-        self.slices.iter().cloned().collect()
+        self.encoding_slices.iter().cloned().collect()
     }
 
     /// Counts a proposal of other records.
@@ -71,33 +71,40 @@ impl PendingCheckpoint {
 
     /// Encodes the next part. `previous_lsn` is the last record that was proposed.
     pub(super) fn next_part(&mut self, previous_lsn: Lsn) -> Commands {
-        let [head, state] = &self.slices;
-        let mut bytes = match self.proposed_bytes.checked_sub(head.len()) {
+        let [record_header, state] = &self.encoding_slices;
+        let mut part_payload = match self.proposed_bytes.checked_sub(record_header.len()) {
             Some(offset) => state.slice(offset..),
-            None => head.slice(self.proposed_bytes..),
+            None => record_header.slice(self.proposed_bytes..),
         };
-        bytes.truncate(self.part_bytes);
+        part_payload.truncate(self.part_bytes);
         let offset = self.proposed_bytes as u64;
-        self.proposed_bytes += bytes.len();
+        self.proposed_bytes += part_payload.len();
         self.lag_bytes = self.lag_bytes.saturating_sub(self.part_bytes);
-        let mut commands = Commands::with_room(bytes.len() + super::proposals::ENVELOPE_BYTES);
-        let part = PartCommand::Part {
-            run: self.incarnation,
-            previous: previous_lsn,
+        let mut commands =
+            Commands::with_room(part_payload.len() + super::proposals::ENVELOPE_BYTES);
+        let part_command = PartCommand::Part {
+            incarnation: self.incarnation,
+            previous_lsn,
             // Only the last part's LSN counts.
             lsn: previous_lsn.next(),
-            at: offset,
+            offset,
             is_last: false,
-            bytes,
+            bytes: part_payload,
         };
-        commands.push_with(|out| part.encode(out));
+        commands.push_with(|out| part_command.encode(out));
         commands
     }
 
-    /// Whether the slices and `tail` are the encoding of `record`.
-    pub(super) fn encodes(&self, tail: &[u8], record: &impl crate::Wire) -> bool {
+    /// Whether the slices and `encoding_tail` are the encoding of `record`.
+    pub(super) fn encodes(&self, encoding_tail: &[u8], record: &impl crate::Wire) -> bool {
         let mut encoding = alloc::vec::Vec::new();
         record.encode(&mut encoding);
-        encoding == [&self.slices[0], &self.slices[1], tail].concat()
+        encoding
+            == [
+                &self.encoding_slices[0],
+                &self.encoding_slices[1],
+                encoding_tail,
+            ]
+            .concat()
     }
 }

@@ -20,13 +20,13 @@ use super::{
 };
 use crate::{Algorithm, Effects, Epoch, Index, Input, Lsn, Time, log::growth};
 
-/// An entry at which a trailing snapshot can be taken, once the records up to `position` are
+/// An entry at which a trailing snapshot can be taken, once the records up to `boundary` are
 /// released.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SnapshotPoint {
     index: Index,
     epoch: Epoch,
-    position: RecordBoundary,
+    boundary: RecordBoundary,
     /// Bytes of commands between the newest snapshot and this entry.
     bytes_since_snapshot: usize,
 }
@@ -34,11 +34,11 @@ pub(super) struct SnapshotPoint {
 impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     /// Records the last applied entry as a [`SnapshotPoint`].
     pub(super) fn record_snapshot_point(&mut self) {
-        if let Some(position) = self.log.record_boundary() {
+        if let Some(boundary) = self.log.record_boundary() {
             self.snapshot_points.push_back(SnapshotPoint {
                 index: self.applied_index,
                 epoch: self.applied_epoch,
-                position,
+                boundary,
                 bytes_since_snapshot: self.bytes_since_snapshot,
             });
         }
@@ -46,11 +46,11 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
 
     /// Takes a trailing snapshot at the newest point whose preceding records are all released.
     pub(super) fn compact_released(&mut self, released_through: Lsn, effects: &mut Effects<Self>) {
-        let is_released = |point: &SnapshotPoint| point.position.last_lsn <= released_through;
+        let is_released = |point: &SnapshotPoint| point.boundary.last_lsn <= released_through;
         let released_count = self.snapshot_points.partition_point(is_released);
         let Some(point) = released_count
             .checked_sub(1)
-            .map(|last_index| self.snapshot_points[last_index])
+            .map(|point_index| self.snapshot_points[point_index])
         else {
             return;
         };
@@ -62,7 +62,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             later_point.bytes_since_snapshot -= point.bytes_since_snapshot;
         }
         self.bytes_since_snapshot -= point.bytes_since_snapshot;
-        let state = Log::<P::Record>::from(point.position).encode();
+        let state = Log::<P::Record>::from(point.boundary).encode();
         self.take_snapshot(point.index, point.epoch, state, effects);
     }
 
@@ -113,29 +113,29 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         release_before: Lsn,
         effects: &mut Effects<Self>,
     ) {
-        let is_repeated =
+        let is_repeated_request =
             core::mem::replace(&mut self.last_reclaim_lsn, release_before) == release_before;
         // The request is repeated until it is fulfilled, and a copy for each could fill the disk.
-        let is_costly = self.is_full_snapshot_costly()
+        let is_snapshot_costly = self.is_full_snapshot_costly()
             || (!self.may_rewrite_snapshot
                 && self.log.bytes() > NEGLIGIBLE_BYTES
                 && self.config.compact_every >= COMPACT_EVERY_DEFAULT);
-        if !is_costly {
+        if !is_snapshot_costly {
             self.reclaim_snapshots(release_before, effects);
         }
         self.step_group(now, Input::Reclaim(release_before), effects);
         // During a transfer, the receiver needs the following entries, so a newer snapshot would
         // free none.
-        let can_free =
+        let can_free_entries =
             self.group.released_before < release_before && self.outgoing_transfers.is_empty();
-        if !is_costly {
+        if !is_snapshot_costly {
             // A repeated request means that nothing was released.
-            if is_repeated && can_free {
+            if is_repeated_request && can_free_entries {
                 self.take_full_snapshot(effects);
             }
         } else if self.may_rewrite_snapshot {
             // Never both: a new snapshot makes the old one obsolete.
-            match can_free && self.applied_index > self.snapshot_index() {
+            match can_free_entries && self.applied_index > self.snapshot_index() {
                 true => self.take_full_snapshot(effects),
                 false => self.reclaim_snapshots(release_before, effects),
             }

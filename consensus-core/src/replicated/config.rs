@@ -14,29 +14,36 @@ pub struct Options<H: Hosting> {
     /// The group's options. Those of its service, such as `snapshot_bytes`, and its
     /// limit on uncommitted bytes have no effect; a node logs a warning if they are set.
     /// [`compact_every`](Self::compact_every) sets the snapshot interval.
+    #[doc(alias = "group_options")]
     pub group: <H::Group as Algorithm>::Options,
     /// The outer protocol's options. They do not select the coordinator, which is always
     /// [`HOSTED`].
+    #[doc(alias = "outer_options")]
     pub outer: <H::Outer as Algorithm>::Options,
     /// How many machines hold replicas of the group, counting from the last; at least 1. The
     /// default, `None`, means all. A machine without a replica runs only its own node of the outer
     /// protocol.
+    #[doc(alias = "replica_count")]
     pub replicas: Option<usize>,
     /// How many records of the hosted node a replica keeps before the host is asked to reclaim; at
     /// least 1. Default: 16,384.
+    #[doc(alias = "reclaim_interval_records")]
     pub reclaim_every: usize,
     /// How many entries of the group's log a replica applies before it takes a snapshot and drops
     /// them.
     /// At least 1. Default: 16,384. From that value on, a snapshot of 1 MiB or more also waits
     /// until those entries amount to 1.5 times its size.
+    #[doc(alias = "snapshot_interval_entries")]
     pub compact_every: usize,
     /// Maximum snapshot bytes per message; at least 1, and at most an eighth of the transport's
     /// message size limit. Smaller parts are used on a link where one would take more than a second
     /// or two. Default: 1 MiB.
+    #[doc(alias = "snapshot_part_bytes")]
     pub snapshot_part: usize,
     /// A planted bug: a batch that wrote nothing releases its messages and events immediately,
     /// without proof of leadership. A deposed leader then responds from stale state.
     #[cfg(feature = "faults")]
+    #[doc(alias = "skips_leadership_proof")]
     pub unproven: bool,
 }
 
@@ -83,10 +90,10 @@ impl<H: Hosting> fmt::Debug for Options<H> {
     }
 }
 
-/// Caps `snapshot_part` for a transport whose message size limit is `message_bytes`. Zero is
+/// Caps `snapshot_part_bytes` for a transport whose message size limit is `message_bytes`. Zero is
 /// preserved, so that validation rejects it.
-pub(crate) fn cap_snapshot_part(snapshot_part: usize, message_bytes: usize) -> usize {
-    snapshot_part.min((message_bytes / 8).max(1))
+pub(crate) fn cap_snapshot_part(snapshot_part_bytes: usize, message_bytes: usize) -> usize {
+    snapshot_part_bytes.min((message_bytes / 8).max(1))
 }
 
 /// One machine's configuration.
@@ -97,9 +104,9 @@ pub struct Config<H: Hosting> {
     pub(super) replicas: Vec<NodeId>,
     /// The group configuration of this machine's replica, or of the first replica if this machine
     /// has none.
-    pub(super) group: <H::Group as Protocol>::Config,
-    pub(super) local: <H::Outer as Protocol>::Config,
-    pub(super) hosted: <H::Outer as Protocol>::Config,
+    pub(super) group_config: <H::Group as Protocol>::Config,
+    pub(super) local_config: <H::Outer as Protocol>::Config,
+    pub(super) hosted_config: <H::Outer as Protocol>::Config,
     pub(super) reclaim_every: usize,
     pub(super) compact_every: usize,
     pub(super) snapshot_part_bytes: usize,
@@ -146,13 +153,13 @@ impl<H: Hosting> Config<H> {
             node,
             machines: members.iter().collect(),
             replicas,
-            group: H::Group::never_busy(H::Group::config(
+            group_config: H::Group::never_busy(H::Group::config(
                 &options.group,
                 &group_members,
                 replica_id,
             )?),
-            local: H::Outer::config(&outer_options, &all_members, node)?,
-            hosted: H::Outer::config(&outer_options, &all_members, HOSTED)?,
+            local_config: H::Outer::config(&outer_options, &all_members, node)?,
+            hosted_config: H::Outer::config(&outer_options, &all_members, HOSTED)?,
             reclaim_every: options.reclaim_every,
             compact_every: options.compact_every,
             snapshot_part_bytes: options.snapshot_part,
@@ -173,8 +180,8 @@ impl<H: Hosting> Config<H> {
     pub(super) fn host_config(&self) -> HostConfig<H::Group, H::Outer> {
         HostConfig {
             node: self.node,
-            group: self.group.clone(),
-            hosted: self.hosted.clone(),
+            group: self.group_config.clone(),
+            hosted: self.hosted_config.clone(),
             reclaim_every: self.reclaim_every,
             compact_every: self.compact_every,
             snapshot_part_bytes: self.snapshot_part_bytes,
@@ -189,9 +196,9 @@ impl<H: Hosting> Clone for Config<H> {
             node: self.node,
             machines: self.machines.clone(),
             replicas: self.replicas.clone(),
-            group: self.group.clone(),
-            local: self.local.clone(),
-            hosted: self.hosted.clone(),
+            group_config: self.group_config.clone(),
+            local_config: self.local_config.clone(),
+            hosted_config: self.hosted_config.clone(),
             reclaim_every: self.reclaim_every,
             compact_every: self.compact_every,
             snapshot_part_bytes: self.snapshot_part_bytes,

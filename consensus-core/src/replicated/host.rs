@@ -172,7 +172,7 @@ impl<G: LogAlgorithm, P: Algorithm> Protocol for Host<G, P> {
             // The ID is a machine's. The hosted node may use other IDs for its peers, so it is not
             // told.
             Input::Unreachable(node) => self.step_group(now, Input::Unreachable(node), effects),
-            Input::Reclaim(before) => self.on_reclaim(now, before, effects),
+            Input::Reclaim(before_lsn) => self.on_reclaim(now, before_lsn, effects),
         }
     }
 
@@ -281,9 +281,10 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     }
 
     fn forward_group_messages(&mut self, effects: &mut Effects<Self>) {
-        self.group.forward_messages(effects, |to, message, send| {
-            send(to, Message::Group(message));
-        });
+        self.group
+            .forward_messages(effects, |to, message, send_message| {
+                send_message(to, Message::Group(message));
+            });
     }
 
     /// Passes an input to the hosted node, or drops it if the node does not run here.
@@ -356,10 +357,16 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                 self.step_group(now, Input::Receive { from, message }, effects);
             }
             Message::ToHosted(message) => self.step_hosted(now, Input::Receive { from, message }),
-            Message::Snapshot { manifest, at, part } => {
-                self.on_snapshot_part(from, manifest, at, &part, effects);
+            Message::Snapshot {
+                manifest,
+                at: offset,
+                part,
+            } => {
+                self.on_snapshot_part(from, manifest, offset, &part, effects);
             }
-            Message::SnapshotWanted { id, at } => self.on_part_request(from, id, at, effects),
+            Message::SnapshotWanted { id, at: offset } => {
+                self.on_part_request(from, id, offset, effects)
+            }
             // For the machine's own node.
             Message::Own(_) | Message::FromHosted { .. } => {}
         }

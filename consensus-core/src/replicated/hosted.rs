@@ -112,8 +112,8 @@ impl<G: LogAlgorithm, P: Algorithm> Outlet<P::Message, P::Event> for HostedOutle
         self.effects.emit_early(event, Early::QuorumHolds);
     }
 
-    fn release(&mut self, before: Lsn) {
-        self.release_before = self.release_before.max(Some(before));
+    fn release(&mut self, before_lsn: Lsn) {
+        self.release_before = self.release_before.max(Some(before_lsn));
     }
 }
 
@@ -150,14 +150,16 @@ impl<P: Algorithm> HostedNode<P> {
     }
 
     pub(super) fn handle(&mut self, now: Time, input: Input<P>) {
-        let bytes_min = unsplit_bytes_max(self.part_bytes);
+        let checkpoint_bytes_min = unsplit_bytes_max(self.part_bytes);
         if let Input::Request(request) = &input
             && self.proposals.can_begin_checkpoint()
-            && let Some(slices) = self.protocol.begin_checkpoint(request, bytes_min)
+            && let Some(encoding_slices) = self
+                .protocol
+                .begin_checkpoint(request, checkpoint_bytes_min)
         {
             self.proposals.checkpoint = Some(PendingCheckpoint::new(
                 self.incarnation,
-                slices,
+                encoding_slices,
                 self.part_bytes,
             ));
             (self.checkpoint_start_lsn, self.checkpoint_lsn) = (self.last_lsn().next(), None);
@@ -184,8 +186,10 @@ impl<P: Algorithm> HostedNode<P> {
         {
             self.checkpoint_tail = self.protocol.end_checkpoint(&mut self.effects);
             self.checkpoint_lsn = Some(self.last_lsn());
-            let (tail, record) = (&self.checkpoint_tail, self.effects.records.last());
-            debug_assert!(record.is_some_and(|record| pending_checkpoint.encodes(tail, record)));
+            let (encoding_tail, record) = (&self.checkpoint_tail, self.effects.records.last());
+            debug_assert!(
+                record.is_some_and(|record| pending_checkpoint.encodes(encoding_tail, record))
+            );
         }
     }
 
@@ -283,7 +287,7 @@ impl<P: Algorithm> HostedNode<P> {
         requests.extend(
             outlet
                 .release_before
-                .map(|before| self.release_request(before)),
+                .map(|before_lsn| self.release_request(before_lsn)),
         );
         self.held_message_count = self.effects.held_messages.len();
         requests
@@ -301,7 +305,7 @@ impl<P: Algorithm> HostedNode<P> {
         if let Some(position) = self.unproposed_records.iter().position(is_checkpoint) {
             // The records before the checkpoint may still interrupt it.
             self.queue_unproposed(position);
-            let tail = core::mem::take(&mut self.checkpoint_tail);
+            let encoding_tail = core::mem::take(&mut self.checkpoint_tail);
             let pending_checkpoint = self.proposals.checkpoint.take();
             if let Some(pending_checkpoint) =
                 pending_checkpoint.filter(|pending_checkpoint| !pending_checkpoint.is_interrupted)
@@ -309,7 +313,7 @@ impl<P: Algorithm> HostedNode<P> {
                 let (lsn, record) = self.unproposed_records.remove(0);
                 self.shared_encodings
                     .push_back((lsn, Rope::encode(&record)));
-                self.queue_record(lsn, pending_checkpoint.proposed_bytes, tail);
+                self.queue_record(lsn, pending_checkpoint.proposed_bytes, encoding_tail);
             }
         }
         self.queue_unproposed(self.unproposed_records.len());
@@ -317,20 +321,24 @@ impl<P: Algorithm> HostedNode<P> {
             .push_back((self.last_queued_lsn, DurabilityCondition::Committed));
     }
 
-    /// Encodes and queues the first `count` unproposed records.
-    fn queue_unproposed(&mut self, count: usize) {
+    /// Encodes and queues the first `record_count` unproposed records.
+    fn queue_unproposed(&mut self, record_count: usize) {
         // One buffer for all records, which is dropped once they are proposed.
-        let mut buffer = Vec::with_capacity(RECORD_BYTES_ESTIMATE * count);
-        let encode = |(lsn, record): (Lsn, P::Record)| {
-            let start = buffer.len();
+        let mut buffer = Vec::with_capacity(RECORD_BYTES_ESTIMATE * record_count);
+        let encode_record = |(lsn, record): (Lsn, P::Record)| {
+            let start_offset = buffer.len();
             record.encode(&mut buffer);
-            if buffer.len() - start >= SHARED_BYTES_MIN {
+            if buffer.len() - start_offset >= SHARED_BYTES_MIN {
                 self.shared_encodings
                     .push_back((lsn, Rope::encode(&record)));
             }
-            (lsn, start..buffer.len())
+            (lsn, start_offset..buffer.len())
         };
-        let record_ranges: Vec<_> = self.unproposed_records.drain(..count).map(encode).collect();
+        let record_ranges: Vec<_> = self
+            .unproposed_records
+            .drain(..record_count)
+            .map(encode_record)
+            .collect();
         let buffer = Bytes::from(buffer);
         for (lsn, range) in record_ranges {
             self.queue_record(lsn, 0, buffer.slice(range));
@@ -350,21 +358,21 @@ impl<P: Algorithm> HostedNode<P> {
         });
     }
 
-    fn release_request(&self, before: Lsn) -> GroupRequest {
+    fn release_request(&self, before_lsn: Lsn) -> GroupRequest {
         let incarnation = self.incarnation;
-        let mut bytes = Vec::new();
+        let mut encoded_command = Vec::new();
         Command::Release {
             run: incarnation,
-            before,
+            before: before_lsn,
         }
-        .encode(&mut bytes);
-        GroupRequest::Write(Commands::one(&bytes))
+        .encode(&mut encoded_command);
+        GroupRequest::Write(Commands::one(&encoded_command))
     }
 
     /// Handles the group's response to a read. Leadership is proved once `index` is applied.
     pub(super) fn on_read_ready(&mut self, token: Token, index: Index) {
-        let awaits_token = |pending: &&mut (Lsn, DurabilityCondition)| {
-            pending.1 == DurabilityCondition::ReadConfirmed(token)
+        let awaits_token = |pending_lsn: &&mut (Lsn, DurabilityCondition)| {
+            pending_lsn.1 == DurabilityCondition::ReadConfirmed(token)
         };
         if let Some((_, condition)) = self.pending_lsns.iter_mut().find(awaits_token) {
             *condition = DurabilityCondition::Applied(index);
@@ -400,9 +408,9 @@ impl<P: Algorithm> HostedNode<P> {
             release_before: None,
         };
         self.gate.open(durable_lsn, &mut self.effects, &mut outlet);
-        let requests = outlet
+        let release_request = outlet
             .release_before
-            .map(|before| self.release_request(before));
+            .map(|before_lsn| self.release_request(before_lsn));
         self.held_message_count = self.effects.held_messages.len();
         if self.held_message_count + self.effects.held_event_count < previous_held_count {
             // A lower bound, because writes without held output are pending too.
@@ -411,6 +419,6 @@ impl<P: Algorithm> HostedNode<P> {
         }
         self.protocol
             .handle(now, Input::Durable(durable_lsn), &mut self.effects);
-        Some(requests.into_iter().collect())
+        Some(release_request.into_iter().collect())
     }
 }

@@ -19,15 +19,15 @@ pub(crate) type Sink<'a, O> = dyn FnMut(NodeId, <O as Protocol>::Message) + 'a;
 
 /// The messages of an inner protocol.
 pub(crate) struct OutgoingMessages<P: Protocol> {
-    early: Vec<(NodeId, P::Message, Early)>,
-    held: Vec<(NodeId, P::Message)>,
+    early_messages: Vec<(NodeId, P::Message, Early)>,
+    held_messages: Vec<(NodeId, P::Message)>,
 }
 
 impl<P: Protocol> Default for OutgoingMessages<P> {
     fn default() -> Self {
         Self {
-            early: Vec::new(),
-            held: Vec::new(),
+            early_messages: Vec::new(),
+            held_messages: Vec::new(),
         }
     }
 }
@@ -37,17 +37,17 @@ impl<P: Protocol> OutgoingMessages<P> {
     pub(crate) fn forward_messages<O: Protocol>(
         &mut self,
         outer_effects: &mut Effects<O>,
-        mut route: impl FnMut(NodeId, P::Message, &mut Sink<'_, O>),
+        mut route_message: impl FnMut(NodeId, P::Message, &mut Sink<'_, O>),
     ) {
-        for (to, message, early_reason) in self.early.drain(..) {
-            route(to, message, &mut |to, message| {
+        for (to, message, early_reason) in self.early_messages.drain(..) {
+            route_message(to, message, &mut |to, message| {
                 outer_effects
                     .early_messages
                     .push((to, message, early_reason))
             });
         }
-        for (to, message) in self.held.drain(..) {
-            route(to, message, &mut |to, message| {
+        for (to, message) in self.held_messages.drain(..) {
+            route_message(to, message, &mut |to, message| {
                 outer_effects.held_messages.push((to, message))
             });
         }
@@ -139,8 +139,8 @@ impl<P: Protocol> NestedProtocol<P> {
             });
             outer_effects.timers.extend(timers);
         }
-        if let Some(before) = effects.release_before.take() {
-            self.released_before = self.released_before.max(before);
+        if let Some(before_lsn) = effects.release_before.take() {
+            self.released_before = self.released_before.max(before_lsn);
         }
     }
 
@@ -148,15 +148,15 @@ impl<P: Protocol> NestedProtocol<P> {
     pub(crate) fn forward_messages<O: Protocol>(
         &mut self,
         outer_effects: &mut Effects<O>,
-        route: impl FnMut(NodeId, P::Message, &mut Sink<'_, O>),
+        route_message: impl FnMut(NodeId, P::Message, &mut Sink<'_, O>),
     ) {
         if !self.has_messages() {
             return;
         }
-        let mut outgoing = OutgoingMessages::default();
-        self.swap_messages(&mut outgoing);
-        outgoing.forward_messages(outer_effects, route);
-        self.swap_messages(&mut outgoing);
+        let mut outgoing_messages = OutgoingMessages::default();
+        self.swap_messages(&mut outgoing_messages);
+        outgoing_messages.forward_messages(outer_effects, route_message);
+        self.swap_messages(&mut outgoing_messages);
     }
 
     /// Whether there are messages to forward.
@@ -166,9 +166,15 @@ impl<P: Protocol> NestedProtocol<P> {
 
     /// Lends the messages to a caller that needs this protocol's owner to address them. A second
     /// call takes the emptied vectors back.
-    pub(crate) const fn swap_messages(&mut self, outgoing: &mut OutgoingMessages<P>) {
-        core::mem::swap(&mut self.effects.early_messages, &mut outgoing.early);
-        core::mem::swap(&mut self.effects.held_messages, &mut outgoing.held);
+    pub(crate) const fn swap_messages(&mut self, outgoing_messages: &mut OutgoingMessages<P>) {
+        core::mem::swap(
+            &mut self.effects.early_messages,
+            &mut outgoing_messages.early_messages,
+        );
+        core::mem::swap(
+            &mut self.effects.held_messages,
+            &mut outgoing_messages.held_messages,
+        );
     }
 
     /// Forwards events, preserving whether they are early or held. `map_event` maps each to an outer
@@ -178,9 +184,9 @@ impl<P: Protocol> NestedProtocol<P> {
         outer_effects: &mut Effects<O>,
         map_event: impl Fn(P::Event) -> O::Event,
     ) {
-        let early_count = core::mem::take(&mut self.effects.early_event_count);
+        let early_event_count = core::mem::take(&mut self.effects.early_event_count);
         for (position, event) in self.effects.events.drain(..).enumerate() {
-            if position < early_count
+            if position < early_event_count
                 && outer_effects.held_event_count + outer_effects.early_event_count
                     == outer_effects.events.len()
             {

@@ -29,20 +29,20 @@ impl<G: Algorithm, P: Algorithm> PropertyNames<G, P> {
     const PADDED_NAMES: [&'static str; 64] = {
         let mut names = [""; 64];
         let mut position = 0;
-        let lists = [
+        let name_lists = [
             Self::OWN_PROPERTIES,
             Self::OUTER_PROPERTIES,
             Self::GROUP_PROPERTIES,
         ];
         let mut list_index = 0;
-        while list_index < lists.len() {
+        while list_index < name_lists.len() {
             let mut i = 0;
-            while i < lists[list_index].len() {
+            while i < name_lists[list_index].len() {
                 assert!(
                     position < Self::PROPERTIES_MAX,
                     "more properties than a list holds"
                 );
-                names[position] = lists[list_index][i];
+                names[position] = name_lists[list_index][i];
                 (position, i) = (position + 1, i + 1);
             }
             list_index += 1;
@@ -51,10 +51,10 @@ impl<G: Algorithm, P: Algorithm> PropertyNames<G, P> {
     };
     pub(crate) const ALL: &'static [&'static str] = {
         let names: &'static [&'static str; 64] = &Self::PADDED_NAMES;
-        let count = Self::OWN_PROPERTIES.len()
+        let property_count = Self::OWN_PROPERTIES.len()
             + Self::OUTER_PROPERTIES.len()
             + Self::GROUP_PROPERTIES.len();
-        names.split_at(count).0
+        names.split_at(property_count).0
     };
 }
 
@@ -66,12 +66,12 @@ pub(crate) struct HostInvariants<G: Algorithm, P: Algorithm> {
     hosted_id: NodeId,
     committed_records: SortedMap<Lsn, P::Record>,
     /// For each replica, the last record of the hosted node that has been compared.
-    last_compared: SortedMap<NodeId, Lsn>,
-    /// The latest incarnation that has recovered. `allowed_batches` holds the output that older hosts had
+    last_compared_lsn: SortedMap<NodeId, Lsn>,
+    /// The latest incarnation that has recovered. `allowed_batch_counts` holds the output that older hosts had
     /// produced by then.
     latest_incarnation: Boot,
-    held_batches: SortedMap<NodeId, (Boot, u64)>,
-    allowed_batches: SortedMap<NodeId, (Boot, u64)>,
+    produced_batch_counts: SortedMap<NodeId, (Boot, u64)>,
+    allowed_batch_counts: SortedMap<NodeId, (Boot, u64)>,
     pub(crate) check_counts: [u64; 2],
 }
 
@@ -81,10 +81,10 @@ impl<G: Algorithm, P: Algorithm> Clone for HostInvariants<G, P> {
             group: self.group.clone(),
             hosted_id: self.hosted_id,
             committed_records: self.committed_records.clone(),
-            last_compared: self.last_compared.clone(),
+            last_compared_lsn: self.last_compared_lsn.clone(),
             latest_incarnation: self.latest_incarnation,
-            held_batches: self.held_batches.clone(),
-            allowed_batches: self.allowed_batches.clone(),
+            produced_batch_counts: self.produced_batch_counts.clone(),
+            allowed_batch_counts: self.allowed_batch_counts.clone(),
             check_counts: self.check_counts,
         }
     }
@@ -96,10 +96,10 @@ impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
             group: G::Invariants::new(group_config),
             hosted_id,
             committed_records: SortedMap::new(),
-            last_compared: SortedMap::new(),
+            last_compared_lsn: SortedMap::new(),
             latest_incarnation: Boot(0),
-            held_batches: SortedMap::new(),
-            allowed_batches: SortedMap::new(),
+            produced_batch_counts: SortedMap::new(),
+            allowed_batch_counts: SortedMap::new(),
             check_counts: [0; 2],
         }
     }
@@ -129,12 +129,12 @@ impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
         host: &Host<G, P>,
         outer_invariants: &mut P::Invariants,
     ) -> Result<(), Violation> {
-        let last_compared = self.last_compared.entry(node).or_default();
-        if *last_compared > host.log.last_lsn {
+        let last_compared_lsn = self.last_compared_lsn.entry(node).or_default();
+        if *last_compared_lsn > host.log.last_lsn {
             // The replica has restarted or restored a snapshot.
-            *last_compared = Lsn::ZERO;
+            *last_compared_lsn = Lsn::ZERO;
         }
-        let previous_compared_lsn = core::mem::replace(last_compared, host.log.last_lsn);
+        let previous_compared_lsn = core::mem::replace(last_compared_lsn, host.log.last_lsn);
         for (lsn, record) in host.log.records_after(previous_compared_lsn) {
             self.check_counts[0] += 1;
             match self.committed_records.get(&lsn) {
@@ -168,28 +168,28 @@ impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
         };
         if hosted.incarnation > self.latest_incarnation {
             self.latest_incarnation = hosted.incarnation;
-            self.allowed_batches = core::mem::take(&mut self.held_batches);
+            self.allowed_batch_counts = core::mem::take(&mut self.produced_batch_counts);
         }
-        let (produced_batches, released_batches) = hosted.held_batch_counts;
+        let (produced_batch_count, released_batch_count) = hosted.held_batch_counts;
         if hosted.incarnation == self.latest_incarnation {
-            self.held_batches
-                .insert(node, (hosted.incarnation, produced_batches));
+            self.produced_batch_counts
+                .insert(node, (hosted.incarnation, produced_batch_count));
             return Ok(());
         }
         self.check_counts[1] += 1;
-        let allowed_batches = match self.allowed_batches.get(&node) {
-            Some((incarnation, produced_batches)) if *incarnation == hosted.incarnation => {
-                *produced_batches
+        let allowed_batch_count = match self.allowed_batch_counts.get(&node) {
+            Some((incarnation, produced_batch_count)) if *incarnation == hosted.incarnation => {
+                *produced_batch_count
             }
             _ => return Ok(()),
         };
-        if released_batches <= allowed_batches {
+        if released_batch_count <= allowed_batch_count {
             return Ok(());
         }
         Err(Violation {
             property: "leadership_is_proven",
             detail: format!(
-                "node {node} hosts run {} and has let {released_batches} parcels go, of which it had made {allowed_batches} when run {} recovered",
+                "node {node} hosts run {} and has let {released_batch_count} parcels go, of which it had made {allowed_batch_count} when run {} recovered",
                 hosted.incarnation, self.latest_incarnation
             ),
         })
@@ -227,8 +227,8 @@ impl<H: Hosting> Invariants<Replicated<H>> for ReplicatedInvariants<H> {
 
     fn new(config: &Config<H>) -> Self {
         let mut invariants = Self {
-            hosts: HostInvariants::new(&config.group, HOSTED),
-            outer: <Outer<H> as Algorithm>::Invariants::new(&config.local),
+            hosts: HostInvariants::new(&config.group_config, HOSTED),
+            outer: <Outer<H> as Algorithm>::Invariants::new(&config.local_config),
             check_counts: Vec::new(),
         };
         invariants.update_check_counts();
@@ -265,7 +265,7 @@ impl<H: Hosting> Invariants<Replicated<H>> for ReplicatedInvariants<H> {
         if let Some(host) = state.replica() {
             self.hosts.stepped(node, host, &mut self.outer)?;
         }
-        self.outer.stepped(node, &state.local.protocol)?;
+        self.outer.stepped(node, &state.local_node.protocol)?;
         self.update_check_counts();
         Ok(())
     }

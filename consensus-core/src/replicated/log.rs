@@ -79,9 +79,9 @@ pub(super) struct Log<R> {
     /// buffers of the group's entries: decoded, they would take several times the memory.
     records: VecDeque<(Lsn, Encoding)>,
     /// The total size of `records`.
-    bytes: usize,
+    total_bytes: usize,
     partial_record: PartialRecord,
-    record: PhantomData<fn() -> R>,
+    record_type: PhantomData<fn() -> R>,
 }
 
 /// The state of a log between two records, without the records themselves.
@@ -106,9 +106,9 @@ impl<R> From<RecordBoundary> for Log<R> {
             host_claim,
             last_lsn,
             records: VecDeque::new(),
-            bytes: 0,
+            total_bytes: 0,
             partial_record: PartialRecord::default(),
-            record: PhantomData,
+            record_type: PhantomData,
         }
     }
 }
@@ -136,7 +136,7 @@ impl<R: Wire> Log<R> {
 
     /// The approximate size of a snapshot, and of the commands that wrote the unreleased records.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes + RECORD_OVERHEAD_BYTES * self.records.len() + self.partial_record.0.len()
+        self.total_bytes + RECORD_OVERHEAD_BYTES * self.records.len() + self.partial_record.0.len()
     }
 
     /// The number of unreleased records.
@@ -154,8 +154,8 @@ impl<R: Wire> Log<R> {
         let first_index = self
             .records
             .partition_point(|(record_lsn, _)| *record_lsn <= lsn);
-        self.records.range(first_index..).map(|(lsn, bytes)| {
-            let record = R::decode(bytes.to_bytes());
+        self.records.range(first_index..).map(|(lsn, encoding)| {
+            let record = R::decode(encoding.to_bytes());
             (*lsn, record.expect("only valid records are kept"))
         })
     }
@@ -171,8 +171,8 @@ impl<R: Wire> Log<R> {
     /// memory that the hosted node keeps anyway. Without it, the record is copied.
     pub(super) fn detach_last(&mut self, original_encoding: Option<Rope>) {
         if let Some((_, record)) = self.records.back_mut() {
-            let copy = || Encoding::Contiguous(Bytes::copy_from_slice(&record.to_bytes()));
-            let detached_encoding = original_encoding.map_or_else(copy, Encoding::Sliced);
+            let copy_record = || Encoding::Contiguous(Bytes::copy_from_slice(&record.to_bytes()));
+            let detached_encoding = original_encoding.map_or_else(copy_record, Encoding::Sliced);
             assert_eq!(
                 detached_encoding.len(),
                 record.len(),
@@ -187,8 +187,8 @@ impl<R: Wire> Log<R> {
     }
 
     /// The same for the newest part of an incomplete record.
-    pub(super) fn detach_last_part(&mut self, original: &Rope) {
-        self.partial_record.0.share_last(original);
+    pub(super) fn detach_last_part(&mut self, original_encoding: &Rope) {
+        self.partial_record.0.share_last(original_encoding);
     }
 
     /// Encodes the whole log, without copying its long records.
@@ -241,13 +241,13 @@ impl<R: Wire> Log<R> {
             incarnation,
             host_claim,
             last_lsn,
-            bytes: records.iter().map(|(_, record)| record.len()).sum(),
+            total_bytes: records.iter().map(|(_, record)| record.len()).sum(),
             records: records
                 .into_iter()
                 .map(|(lsn, record)| (lsn, Encoding::Contiguous(record)))
                 .collect(),
             partial_record,
-            record: PhantomData,
+            record_type: PhantomData,
         };
         input.finish("Snapshot")?;
         Ok(log)
@@ -268,21 +268,24 @@ impl<R: Wire> Log<R> {
                 ApplyOutcome::IncarnationStarted((node, boot, attempt))
             }
             Ok(Command::Write {
-                run,
-                previous,
+                run: incarnation,
+                previous: previous_lsn,
                 lsn,
                 record,
-            }) if run == self.incarnation
-                && previous == self.last_lsn
+            }) if incarnation == self.incarnation
+                && previous_lsn == self.last_lsn
                 && R::decode(record.clone()).is_ok() =>
             {
                 self.write(lsn, Encoding::Contiguous(record))
             }
-            Ok(Command::Release { run, before }) if run == self.incarnation => {
-                let released_count = self.records.partition_point(|(lsn, _)| *lsn < before);
+            Ok(Command::Release {
+                run: incarnation,
+                before: before_lsn,
+            }) if incarnation == self.incarnation => {
+                let released_count = self.records.partition_point(|(lsn, _)| *lsn < before_lsn);
                 let mut outcome = ApplyOutcome::NoEffect;
                 for (lsn, record) in self.records.drain(..released_count) {
-                    self.bytes -= record.len();
+                    self.total_bytes -= record.len();
                     outcome = ApplyOutcome::Released(lsn);
                 }
                 outcome
@@ -290,14 +293,14 @@ impl<R: Wire> Log<R> {
             Ok(Command::Write { .. } | Command::Release { .. }) => ApplyOutcome::NoEffect,
             Err(_) => match PartCommand::decode(command) {
                 Ok(PartCommand::Part {
-                    run,
-                    previous,
+                    incarnation,
+                    previous_lsn,
                     lsn,
-                    at,
+                    offset,
                     is_last,
                     bytes,
-                }) if run == self.incarnation && previous == self.last_lsn => {
-                    match self.partial_record.add_part(at, is_last, bytes) {
+                }) if incarnation == self.incarnation && previous_lsn == self.last_lsn => {
+                    match self.partial_record.add_part(offset, is_last, bytes) {
                         // Not validated, which would take a copy: only a host writes parts.
                         Some(record) => self.write(lsn, Encoding::Sliced(record)),
                         None => ApplyOutcome::NoEffect,
@@ -310,7 +313,7 @@ impl<R: Wire> Log<R> {
 
     fn write(&mut self, lsn: Lsn, record: Encoding) -> ApplyOutcome {
         self.last_lsn = lsn;
-        self.bytes += record.len();
+        self.total_bytes += record.len();
         self.records.push_back((lsn, record));
         ApplyOutcome::RecordWritten(lsn)
     }
@@ -347,14 +350,14 @@ mod tests {
     /// A command with some bytes of the record, from incarnation `incarnation`.
     fn part_command(incarnation: u32, byte_range: core::ops::Range<usize>) -> Bytes {
         let full_record = encoded(&test_record());
-        let end = byte_range.end.min(full_record.len());
+        let end_offset = byte_range.end.min(full_record.len());
         encoded(&PartCommand::Part {
-            run: Boot(incarnation),
-            previous: Lsn(0),
+            incarnation: Boot(incarnation),
+            previous_lsn: Lsn(0),
             lsn: Lsn(1),
-            at: byte_range.start as u64,
-            is_last: end == full_record.len(),
-            bytes: Bytes::copy_from_slice(&full_record[byte_range.start..end]),
+            offset: byte_range.start as u64,
+            is_last: end_offset == full_record.len(),
+            bytes: Bytes::copy_from_slice(&full_record[byte_range.start..end_offset]),
         })
     }
 

@@ -21,6 +21,7 @@ pub enum Message<G, O> {
     /// From the hosted node to a machine's own node.
     FromHosted {
         /// The sending incarnation.
+        #[doc(alias = "incarnation")]
         run: Boot,
         /// The outer protocol's message.
         message: O,
@@ -32,15 +33,18 @@ pub enum Message<G, O> {
         /// The snapshot's manifest, including the last entry of the group's log that it covers.
         manifest: Box<Manifest>,
         /// The byte offset of this part.
+        #[doc(alias = "offset")]
         at: u64,
         /// The part.
         part: Bytes,
     },
     /// Acknowledges the bytes before `at`, and requests the next part.
+    #[doc(alias = "SnapshotPartRequest")]
     SnapshotWanted {
         /// The snapshot.
         id: SnapshotId,
         /// The number of bytes received.
+        #[doc(alias = "received_bytes")]
         at: u64,
     },
 }
@@ -101,10 +105,10 @@ impl<G, O> Message<G, O> {
     /// [`Algorithm::supersedes`](crate::Algorithm::supersedes).
     pub(crate) fn supersedes(
         &self,
-        delayed: &Self,
+        delayed_message: &Self,
         supersedes_in_group: fn(&G, &G) -> bool,
     ) -> bool {
-        matches!((self, delayed), (Self::Group(later), Self::Group(delayed)) if supersedes_in_group(later, delayed))
+        matches!((self, delayed_message), (Self::Group(newer_message), Self::Group(delayed_message)) if supersedes_in_group(newer_message, delayed_message))
     }
 }
 
@@ -164,21 +168,28 @@ impl<G: Wire, O: Wire> Wire for Message<G, O> {
                 out.push(3);
                 message.encode(out);
             }
-            Self::FromHosted { run, message } => {
+            Self::FromHosted {
+                run: incarnation,
+                message,
+            } => {
                 out.push(4);
-                run.put(out);
+                incarnation.put(out);
                 message.encode(out);
             }
-            Self::Snapshot { manifest, at, part } => {
+            Self::Snapshot {
+                manifest,
+                at: offset,
+                part,
+            } => {
                 out.push(5);
                 manifest.put(out);
-                at.put(out);
+                offset.put(out);
                 part.put(out);
             }
-            Self::SnapshotWanted { id, at } => {
+            Self::SnapshotWanted { id, at: offset } => {
                 out.push(6);
                 id.put(out);
-                at.put(out);
+                offset.put(out);
             }
         }
     }

@@ -103,6 +103,7 @@ pub trait Hosting: Clone + fmt::Debug + Send + Sized + 'static {
     type Service: Service<Replicated<Self>>;
 
     /// Returns `options` with [`HOSTED`] as the coordinator.
+    #[doc(alias = "outer_options")]
     fn outer(options: &<Self::Outer as Algorithm>::Options) -> <Self::Outer as Algorithm>::Options;
 
     /// As [`Algorithm::service`]. `options` is the result of [`Self::outer`].
@@ -118,6 +119,7 @@ pub trait Hosting: Clone + fmt::Debug + Send + Sized + 'static {
 
     /// The event that rejects a request for the hosted node on a machine that is not the host.
     /// `hint` is the likely host.
+    #[doc(alias = "rejection_event")]
     fn refusal(
         request: &<Self::Outer as Protocol>::Request,
         hint: Option<NodeId>,
@@ -125,6 +127,7 @@ pub trait Hosting: Clone + fmt::Debug + Send + Sized + 'static {
 
     /// The response to a request that the hosted node cannot execute on any machine, such as one
     /// that needs a local application, which it does not have. Default: `None`.
+    #[doc(alias = "invalid_request_event")]
     fn mistake(
         request: &<Self::Outer as Protocol>::Request,
     ) -> Option<<Self::Outer as Protocol>::Event> {
@@ -135,6 +138,7 @@ pub trait Hosting: Clone + fmt::Debug + Send + Sized + 'static {
     /// The event that tells the service that the hosted node has left this machine and will not
     /// respond to pending requests. `hint` is the likely new host. Default: `None`, so the service
     /// is not told.
+    #[doc(alias = "host_moved_event")]
     fn moved(hint: Option<NodeId>) -> Option<<Self::Outer as Protocol>::Event> {
         let _ = hint;
         None

@@ -31,7 +31,7 @@ pub struct Replicated<H: Hosting> {
     pub(super) config: Config<H>,
     /// `None` if this machine has no replica.
     pub(super) host: Option<NestedProtocol<Host<Group<H>, Outer<H>>>>,
-    pub(super) local: NestedProtocol<Outer<H>>,
+    pub(super) local_node: NestedProtocol<Outer<H>>,
     /// The latest incarnation of the hosted node that has sent a message here, and its machine.
     last_seen_host: (Boot, Option<NodeId>),
     /// When a message of the hosted node last arrived here.
@@ -68,6 +68,7 @@ pub enum Timer<G, O> {
     /// This incarnation's lazy records are due to be proposed.
     Lazy(Boot),
     /// A leader that failed to become the host retries.
+    #[doc(alias = "RetryClaim")]
     Again,
     /// This machine has not requested the next part of a snapshot in time.
     Snapshot(NodeId),
@@ -82,14 +83,18 @@ pub struct Status<G, O> {
     /// The machine's own node.
     pub own: O,
     /// The latest incarnation of the hosted node in the log.
+    #[doc(alias = "incarnation")]
     pub run: Boot,
     /// The hosted node's status, if it runs here.
     pub hosted: Option<O>,
     /// How many records of the hosted node are kept here.
+    #[doc(alias = "record_count")]
     pub records: usize,
     /// The last entry of the group's log that has been compacted here.
+    #[doc(alias = "compacted_index")]
     pub compacted: Index,
     /// How many snapshots this machine's incarnation has restored, including at startup.
+    #[doc(alias = "restore_count")]
     pub restored: u64,
 }
 
@@ -124,8 +129,8 @@ impl<H: Hosting> Protocol for Replicated<H> {
                 }
                 false => None,
             },
-            local: NestedProtocol::new(
-                Outer::<H>::recover(config.local.clone(), boot, own_records)?,
+            local_node: NestedProtocol::new(
+                Outer::<H>::recover(config.local_config.clone(), boot, own_records)?,
                 last_lsn,
             ),
             router: Router::new(config.node, &config.machines),
@@ -152,7 +157,7 @@ impl<H: Hosting> Protocol for Replicated<H> {
                 if let Some(host) = &mut self.host {
                     host.effects.durable_lsn = lsn;
                 }
-                self.local.effects.durable_lsn = lsn;
+                self.local_node.effects.durable_lsn = lsn;
                 self.step_host(now, Input::Durable(lsn), effects);
                 self.step_local(now, Input::Durable(lsn), effects);
             }
@@ -163,18 +168,18 @@ impl<H: Hosting> Protocol for Replicated<H> {
                     host.protocol.step_hosted(now, Input::Unreachable(node));
                 }
             }
-            Input::Reclaim(before) => {
-                self.step_host(now, Input::Reclaim(before), effects);
-                self.step_local(now, Input::Reclaim(before), effects);
+            Input::Reclaim(before_lsn) => {
+                self.step_host(now, Input::Reclaim(before_lsn), effects);
+                self.step_local(now, Input::Reclaim(before_lsn), effects);
             }
         }
     }
 
     #[inline(never)]
     fn flush(&mut self, now: Time, effects: &mut Effects<Self>) {
-        self.local.flush(now, &Self::LOCAL_MAPPING, effects);
+        self.local_node.flush(now, &Self::LOCAL_MAPPING, effects);
         self.forward_local_output(now, effects);
-        let mut released_before = self.local.released_before;
+        let mut released_before = self.local_node.released_before;
         if let Some(host) = &mut self.host {
             host.flush(now, &Self::HOST_MAPPING, effects);
             Self::forward_host_output(now, host, &mut self.router, effects);
@@ -199,7 +204,7 @@ impl<H: Hosting> Protocol for Replicated<H> {
         if let Some(host) = &mut self.host {
             host.protocol.may_rest(idle_heartbeats);
         }
-        self.local.protocol.may_rest(idle_heartbeats);
+        self.local_node.protocol.may_rest(idle_heartbeats);
     }
 
     fn status(&self) -> Self::Status {
@@ -218,7 +223,7 @@ impl<H: Hosting> Replicated<H> {
         let host = self.replica();
         Status {
             group: host.map(|host| describe_group(host.replica())),
-            own: describe_outer(&self.local.protocol),
+            own: describe_outer(&self.local_node.protocol),
             run: host.map_or(Boot(0), |host| host.log.incarnation),
             hosted: host.and_then(Host::hosted_node).map(describe_outer),
             records: host.map_or(0, Host::record_count),
@@ -273,14 +278,15 @@ impl<H: Hosting> Replicated<H> {
         router: &mut Router,
         effects: &mut Effects<Self>,
     ) {
-        host.forward_messages(effects, |to, message, send| {
-            router.send(now, to, message, send)
+        host.forward_messages(effects, |to, message, send_message| {
+            router.send(now, to, message, send_message)
         });
         host.forward_events(effects, |(_, event)| event);
     }
 
     fn step_local(&mut self, now: Time, input: Input<Outer<H>>, effects: &mut Effects<Self>) {
-        self.local.handle(now, input, &Self::LOCAL_MAPPING, effects);
+        self.local_node
+            .handle(now, input, &Self::LOCAL_MAPPING, effects);
         self.forward_local_output(now, effects);
     }
 
@@ -289,23 +295,22 @@ impl<H: Hosting> Replicated<H> {
     /// silent, they go to every replica.
     fn forward_local_output(&mut self, now: Time, effects: &mut Effects<Self>) {
         let last_known_host = self.latest_incarnation().1;
-        let leader = self
-            .replica()
-            .and_then(|last_known_host| last_known_host.leader);
+        let leader = self.replica().and_then(|host| host.leader);
         let is_hosted_silent = now.since(self.last_hosted_message_at) > HOSTED_SILENCE_TIMEOUT;
         let (replicas, router) = (&self.config.replicas, &mut self.router);
-        self.local.forward_messages(effects, |to, message, send| {
-            if to != HOSTED {
-                return router.send(now, to, Message::Own(message), send);
-            }
-            let may_be_host = |node: &NodeId| {
-                is_hosted_silent || Some(*node) == last_known_host || Some(*node) == leader
-            };
-            for node in replicas.iter().copied().filter(may_be_host) {
-                router.send(now, node, Message::ToHosted(message.clone()), send);
-            }
-        });
-        self.local.forward_events(effects, |event| event);
+        self.local_node
+            .forward_messages(effects, |to, message, send_message| {
+                if to != HOSTED {
+                    return router.send(now, to, Message::Own(message), send_message);
+                }
+                let may_be_host = |node: &NodeId| {
+                    is_hosted_silent || Some(*node) == last_known_host || Some(*node) == leader
+                };
+                for node in replicas.iter().copied().filter(may_be_host) {
+                    router.send(now, node, Message::ToHosted(message.clone()), send_message);
+                }
+            });
+        self.local_node.forward_events(effects, |event| event);
     }
 
     fn receive(
@@ -316,17 +321,21 @@ impl<H: Hosting> Replicated<H> {
         effects: &mut Effects<Self>,
     ) {
         // Forwarded messages and responses to probes depend on no local record.
-        let send = &mut |to, message| effects.send_early(to, message, Early::Authority(Lsn::ZERO));
-        let Some((from, message)) = self.router.receive(from, message, send) else {
+        let send_message =
+            &mut |to, message| effects.send_early(to, message, Early::Authority(Lsn::ZERO));
+        let Some((from, message)) = self.router.receive(from, message, send_message) else {
             return;
         };
         match message {
             Message::Own(message) => {
                 self.step_local(now, Input::Receive { from, message }, effects)
             }
-            Message::FromHosted { run, message } => {
-                if run >= self.latest_incarnation().0 {
-                    self.last_seen_host = (run, Some(from));
+            Message::FromHosted {
+                run: incarnation,
+                message,
+            } => {
+                if incarnation >= self.latest_incarnation().0 {
+                    self.last_seen_host = (incarnation, Some(from));
                 }
                 self.last_hosted_message_at = now;
                 let from = HOSTED;

@@ -11,11 +11,11 @@ pub(super) enum PartCommand {
     /// Part of a record. The record takes effect with its last part, under the same conditions as
     /// [`Write`](super::command::Command::Write).
     Part {
-        run: Boot,
-        previous: Lsn,
+        incarnation: Boot,
+        previous_lsn: Lsn,
         lsn: Lsn,
         /// The part's byte offset in the record.
-        at: u64,
+        offset: u64,
         is_last: bool,
         bytes: Bytes,
     },
@@ -23,7 +23,7 @@ pub(super) enum PartCommand {
 
 codec! {
     PartCommand version 1 {
-        4 since 1 Log => Part { run, previous, lsn, at, is_last, bytes },
+        4 since 1 Log => Part { incarnation, previous_lsn, lsn, offset, is_last, bytes },
     }
 }
 
@@ -61,7 +61,7 @@ impl RecordSplitter {
     }
 
     /// The bytes of the record that the next command carries.
-    pub(super) fn next_bytes(&self) -> usize {
+    pub(super) fn next_part_bytes(&self) -> usize {
         match self.is_split() {
             true => self.part_bytes.min(self.record.len() - self.offset),
             false => self.record.len(),
@@ -77,7 +77,7 @@ impl RecordSplitter {
     pub(super) fn push_next(&mut self, commands: &mut Commands) -> LogPosition {
         let (incarnation, previous_lsn, lsn, offset) =
             (self.incarnation, self.previous_lsn, self.lsn, self.offset);
-        self.offset += self.next_bytes();
+        self.offset += self.next_part_bytes();
         let (bytes, is_last) = (self.record.slice(offset..self.offset), self.is_complete());
         if !self.is_split() {
             let command = Command::Write {
@@ -89,10 +89,10 @@ impl RecordSplitter {
             commands.push_with(|out| command.encode(out));
         } else {
             let part_command = PartCommand::Part {
-                run: incarnation,
-                previous: previous_lsn,
+                incarnation,
+                previous_lsn,
                 lsn,
-                at: (self.skipped_bytes + offset) as u64,
+                offset: (self.skipped_bytes + offset) as u64,
                 is_last,
                 bytes,
             };
@@ -129,13 +129,13 @@ mod tests {
     use super::*;
     use alloc::vec::Vec;
 
-    /// The commands for a record of `length` bytes, with the default `snapshot_part`.
-    fn commands_for_record(length: usize) -> Vec<Bytes> {
+    /// The commands for a record of `record_bytes` bytes, with the default `snapshot_part`.
+    fn commands_for_record(record_bytes: usize) -> Vec<Bytes> {
         let mut splitter = RecordSplitter {
             incarnation: Boot(1),
             previous_lsn: Lsn(4),
             lsn: Lsn(5),
-            record: alloc::vec![7; length].into(),
+            record: alloc::vec![7; record_bytes].into(),
             skipped_bytes: 0,
             part_bytes: 1 << 20,
             offset: 0,
@@ -148,24 +148,27 @@ mod tests {
     /// A replica of that release cannot read split records.
     #[test]
     fn records_that_the_first_release_could_write_are_not_split() {
-        for length in [0, 1, 3 << 19, 7 << 20] {
-            let commands = commands_for_record(length);
+        for record_bytes in [0, 1, 3 << 19, 7 << 20] {
+            let commands = commands_for_record(record_bytes);
             let decoded_command = Command::decode(commands[0].clone());
             assert!(
-                matches!(&decoded_command, Ok(Command::Write { record, .. }) if record.len() == length)
+                matches!(&decoded_command, Ok(Command::Write { record, .. }) if record.len() == record_bytes)
             );
-            assert_eq!(commands.len(), 1, "{length} bytes");
+            assert_eq!(commands.len(), 1, "{record_bytes} bytes");
         }
     }
 
     /// The transport's message size limit is 8 MiB.
     #[test]
     fn every_command_fits_into_one_message() {
-        for length in [(8 << 20) - (1 << 16), (8 << 20) - (1 << 16) + 1, 32 << 20] {
-            let longest_command_bytes = commands_for_record(length).iter().map(Bytes::len).max();
+        for record_bytes in [(8 << 20) - (1 << 16), (8 << 20) - (1 << 16) + 1, 32 << 20] {
+            let longest_command_bytes = commands_for_record(record_bytes)
+                .iter()
+                .map(Bytes::len)
+                .max();
             assert!(
                 longest_command_bytes < Some((8 << 20) - (1 << 15)),
-                "{length} bytes"
+                "{record_bytes} bytes"
             );
         }
     }

@@ -87,23 +87,26 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         while let Some(pending_snapshot) = self.pending_snapshots.front_mut() {
             if pending_snapshot
                 .written_lsns
-                .is_some_and(|(_, last)| last > effects.durable())
+                .is_some_and(|(_, last_piece_lsn)| last_piece_lsn > effects.durable())
             {
                 return;
             }
             let (piece_offset, state_bytes) =
                 (pending_snapshot.written_bytes, pending_snapshot.state.len());
             pending_snapshot.written_bytes = state_bytes.min(piece_offset + PIECE_BYTES);
-            let state = pending_snapshot
+            let piece = pending_snapshot
                 .state
                 .slice(piece_offset..pending_snapshot.written_bytes);
             if pending_snapshot.written_bytes < state_bytes {
                 let manifest = piece_manifest(pending_snapshot.manifest.id, piece_offset);
-                let piece_lsn = effects.persist(Record::Snapshot { manifest, state });
+                let piece_lsn = effects.persist(Record::Snapshot {
+                    manifest,
+                    state: piece,
+                });
                 pending_snapshot.written_lsns = Some((
                     pending_snapshot
                         .written_lsns
-                        .map_or(piece_lsn, |(first, _)| first),
+                        .map_or(piece_lsn, |(first_piece_lsn, _)| first_piece_lsn),
                     piece_lsn,
                 ));
                 return;
@@ -111,17 +114,20 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             // A lazy write is enough: the group's record that depends on the snapshot forces it to
             // disk.
             let manifest = pending_snapshot.manifest.clone();
-            let last_lsn = effects.persist_lazily(Record::Snapshot { manifest, state });
+            let last_lsn = effects.persist_lazily(Record::Snapshot {
+                manifest,
+                state: piece,
+            });
             let first_lsn = pending_snapshot
                 .written_lsns
-                .map_or(last_lsn, |(first, _)| first);
+                .map_or(last_lsn, |(first_piece_lsn, _)| first_piece_lsn);
             if let Some(written_snapshot) = self.pending_snapshots.pop_front() {
                 self.on_snapshot_written(written_snapshot, first_lsn);
             }
         }
     }
 
-    fn on_snapshot_written(&mut self, written_snapshot: PendingSnapshot, lsn: Lsn) {
+    fn on_snapshot_written(&mut self, written_snapshot: PendingSnapshot, first_lsn: Lsn) {
         let PendingSnapshot {
             manifest,
             state,
@@ -139,7 +145,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                 if let Some(snapshot) =
                     snapshots.find(|snapshot| snapshot.manifest.id == manifest.id)
                 {
-                    snapshot.lsn = lsn;
+                    snapshot.lsn = first_lsn;
                 }
                 return;
             }
@@ -148,7 +154,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         self.snapshots.push(Snapshot {
             manifest,
             state,
-            lsn,
+            lsn: first_lsn,
         });
     }
 
@@ -158,7 +164,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             .pending_snapshots
             .front()
             .and_then(|pending_snapshot| pending_snapshot.written_lsns);
-        let first_written_lsn = written_range.map(|(first, _)| first);
+        let first_written_lsn = written_range.map(|(first_piece_lsn, _)| first_piece_lsn);
         self.prune_snapshots()
             .into_iter()
             .chain(first_written_lsn)
@@ -181,20 +187,21 @@ impl SnapshotAssembler {
             if manifest.size == 0 {
                 self.partial_snapshot = Some((id, lsn, Vec::new()));
             }
-            if let Some((partial_id, _, bytes)) = &mut self.partial_snapshot
-                && (*partial_id, bytes.len() as u64) == (id, manifest.size)
+            if let Some((partial_id, _, partial_state)) = &mut self.partial_snapshot
+                && (*partial_id, partial_state.len() as u64) == (id, manifest.size)
             {
-                bytes.extend_from_slice(&state);
+                partial_state.extend_from_slice(&state);
             }
             return;
         }
         let (first_lsn, state) = match self.partial_snapshot.take() {
             _ if state.len() as u64 == manifest.size => (lsn, state),
-            Some((partial_id, first_lsn, mut bytes))
-                if partial_id == id && (bytes.len() + state.len()) as u64 == manifest.size =>
+            Some((partial_id, first_lsn, mut partial_state))
+                if partial_id == id
+                    && (partial_state.len() + state.len()) as u64 == manifest.size =>
             {
-                bytes.extend_from_slice(&state);
-                (first_lsn, bytes.into())
+                partial_state.extend_from_slice(&state);
+                (first_lsn, partial_state.into())
             }
             // The snapshot's first pieces were released, so either a newer copy follows or it is
             // not needed.

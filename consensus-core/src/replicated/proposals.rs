@@ -48,8 +48,8 @@ impl Proposals {
         {
             checkpoint.is_interrupted = true;
             // The record discards the checkpoint's parts, so the log may skip their positions.
-            let parts = self.in_flight.iter_mut().filter(|part| part.is_background);
-            parts.for_each(|part| part.end_position.1 = 0);
+            let checkpoint_parts = self.in_flight.iter_mut().filter(|part| part.is_background);
+            checkpoint_parts.for_each(|part| part.end_position.1 = 0);
         }
         self.queued_records.push_back(splitter);
     }
@@ -66,9 +66,9 @@ impl Proposals {
         if in_flight_bytes >= IN_FLIGHT_BYTES_MAX {
             return None;
         }
-        let part = self.next_checkpoint_part(last_queued_lsn);
-        let is_background = part.is_some();
-        let (commands, end_position) = part.or_else(|| self.merge_queued_records())?;
+        let checkpoint_part = self.next_checkpoint_part(last_queued_lsn);
+        let is_background = checkpoint_part.is_some();
+        let (commands, end_position) = checkpoint_part.or_else(|| self.merge_queued_records())?;
         let bytes = commands.payload_bytes();
         if !is_background && let Some(checkpoint) = &mut self.checkpoint {
             checkpoint.count_other_bytes(bytes);
@@ -91,14 +91,14 @@ impl Proposals {
         let previous_lsn = self
             .queued_records
             .front()
-            .map_or(last_queued_lsn, |next| next.previous_lsn);
+            .map_or(last_queued_lsn, |next_record| next_record.previous_lsn);
         let commands = checkpoint.next_part(previous_lsn);
         Some((commands, (previous_lsn, checkpoint.proposed_bytes)))
     }
 
     /// Takes the waiting commands that fit into one proposal, but at least one.
     fn merge_queued_records(&mut self) -> Option<(Commands, LogPosition)> {
-        let command_bytes = |splitter: &RecordSplitter| splitter.next_bytes() + ENVELOPE_BYTES;
+        let command_bytes = |splitter: &RecordSplitter| splitter.next_part_bytes() + ENVELOPE_BYTES;
         let mut batch_bytes = 0;
         for splitter in &self.queued_records {
             if batch_bytes > 0 && batch_bytes + command_bytes(splitter) > PROPOSAL_BYTES_MAX {
@@ -136,7 +136,7 @@ impl Proposals {
             proposal.end_position <= committed_position
                 && proposal
                     .last_local_lsn
-                    .is_some_and(|last| last <= durable_lsn)
+                    .is_some_and(|last_lsn| last_lsn <= durable_lsn)
         };
         while self.in_flight.front().is_some_and(is_complete) {
             self.in_flight.pop_front();
@@ -149,12 +149,12 @@ mod tests {
     use super::*;
     use crate::Boot;
 
-    fn record_splitter(lsn: u64, length: usize) -> RecordSplitter {
+    fn record_splitter(lsn: u64, record_bytes: usize) -> RecordSplitter {
         RecordSplitter {
             incarnation: Boot(1),
             previous_lsn: Lsn(lsn - 1),
             lsn: Lsn(lsn),
-            record: alloc::vec![7; length].into(),
+            record: alloc::vec![7; record_bytes].into(),
             skipped_bytes: 0,
             part_bytes: PROPOSAL_BYTES_MAX,
             offset: 0,
@@ -200,7 +200,7 @@ mod tests {
     }
 
     /// Proposals with a pending checkpoint of 1 + `part_count` parts of 1,000 bytes.
-    fn with_checkpoint(part_count: usize) -> Proposals {
+    fn proposals_with_checkpoint(part_count: usize) -> Proposals {
         let slices = ["head".into(), alloc::vec![7; 1_000 * part_count].into()];
         Proposals {
             checkpoint: Some(PendingCheckpoint::new(Boot(1), slices, 1_000)),
@@ -210,14 +210,14 @@ mod tests {
 
     #[test]
     fn a_checkpoint_keeps_pace_with_the_records_that_overtake_it() {
-        let mut proposals = with_checkpoint(100);
+        let mut proposals = proposals_with_checkpoint(100);
         let drain = |proposals: &mut Proposals, last_queued_lsn| {
             while proposals.next_proposal(Lsn(last_queued_lsn)).is_some() {}
             assert!(proposals.queued_records.is_empty(), "no record waits");
             proposals
                 .checkpoint
                 .as_ref()
-                .map(|pending| pending.proposed_bytes)
+                .map(|checkpoint| checkpoint.proposed_bytes)
         };
         assert_eq!(drain(&mut proposals, 0), Some(4), "one part when idle");
         proposals.push(record_splitter(1, 5_000));
@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn the_parts_of_an_interrupted_checkpoint_do_not_block_the_window() {
-        let mut proposals = with_checkpoint(100);
+        let mut proposals = proposals_with_checkpoint(100);
         assert!(proposals.next_proposal(Lsn(0)).is_some());
         proposals.mark_written(Lsn(9));
         proposals.push(record_splitter(1, 16 * PROPOSAL_BYTES_MAX));
@@ -235,7 +235,7 @@ mod tests {
         assert!(
             proposals
                 .checkpoint
-                .is_some_and(|pending| pending.is_finished())
+                .is_some_and(|checkpoint| checkpoint.is_finished())
         );
     }
 }

@@ -57,7 +57,7 @@ impl Envelope {
 struct Link {
     /// Attempts since the peer's last message.
     unanswered_attempts: u8,
-    attempted_at: Time,
+    last_attempt_at: Time,
     next_probe_at: Time,
     /// Whether the latest probe has no response yet.
     is_probing: bool,
@@ -69,20 +69,20 @@ struct Link {
 impl Link {
     /// Counts an outgoing message, and returns whether to send probes with it.
     fn count_attempt(&mut self, now: Time) -> bool {
-        if now.since(self.attempted_at) >= ATTEMPT_GAP {
-            (self.unanswered_attempts, self.attempted_at) =
+        if now.since(self.last_attempt_at) >= ATTEMPT_GAP {
+            (self.unanswered_attempts, self.last_attempt_at) =
                 (self.unanswered_attempts.saturating_add(1), now);
         }
         // While a relay is in use, probes detect both its failure and the link's recovery.
-        let is_suspect = self.unanswered_attempts >= ATTEMPTS_BEFORE_PROBING
+        let is_link_suspect = self.unanswered_attempts >= ATTEMPTS_BEFORE_PROBING
             || self.relay.is_some()
             || self.is_peer_relaying;
-        let is_due = is_suspect && now >= self.next_probe_at;
-        if is_due {
+        let is_probe_due = is_link_suspect && now >= self.next_probe_at;
+        if is_probe_due {
             (self.is_probing, self.next_probe_at) = (true, now + PROBE_INTERVAL);
             self.is_peer_relaying = false;
         }
-        is_due
+        is_probe_due
     }
 }
 
@@ -106,7 +106,7 @@ impl Router {
         now: Time,
         to: NodeId,
         message: Message<G, O>,
-        send: &mut dyn FnMut(NodeId, Message<G, O>),
+        send_message: &mut dyn FnMut(NodeId, Message<G, O>),
     ) {
         let from = self.node;
         if message.is_outer()
@@ -116,15 +116,15 @@ impl Router {
             // A deferrable message, such as an acknowledgement, expects no response.
             if !message.can_wait() && link.count_attempt(now) {
                 for peer in self.links.keys() {
-                    send(*peer, Envelope::Probe { from, to }.to_message());
+                    send_message(*peer, Envelope::Probe { from, to }.to_message());
                 }
             }
             if let Some(relay) = relay {
                 let message = encode(&message);
-                send(relay, Envelope::Payload { from, to, message }.to_message());
+                send_message(relay, Envelope::Payload { from, to, message }.to_message());
             }
         }
-        send(to, message);
+        send_message(to, message);
     }
 
     /// Handles a message from the machine `sender`. Returns the message to deliver here, if any,
@@ -133,7 +133,7 @@ impl Router {
         &mut self,
         sender: NodeId,
         message: Message<G, O>,
-        send: &mut dyn FnMut(NodeId, Message<G, O>),
+        send_message: &mut dyn FnMut(NodeId, Message<G, O>),
     ) -> Option<(NodeId, Message<G, O>)> {
         let Some(envelope) = message.envelope() else {
             // The group's messages may still arrive over a link that is cut in one direction.
@@ -152,7 +152,7 @@ impl Router {
         if to != self.node {
             // Forward only once, so that no envelope can circulate.
             if relay.is_none() && self.links.contains_key(&to) {
-                send(to, message);
+                send_message(to, message);
             }
             return None;
         }
@@ -160,7 +160,7 @@ impl Router {
         match envelope {
             Envelope::Probe { .. } => {
                 let response = Envelope::ProbeResponse { from: to, to: from };
-                send(sender, response.to_message());
+                send_message(sender, response.to_message());
                 None
             }
             Envelope::ProbeResponse { .. } => {

@@ -29,18 +29,18 @@ impl Rope {
     pub(super) fn from_splices(buffer: Vec<u8>, splices: Splices) -> Self {
         let (buffer, payloads) = (Bytes::from(buffer), splices.into_payloads());
         let slices = Vec::with_capacity(2 * payloads.len() + 1);
-        let (mut rope, mut start) = (Self { slices }, 0);
+        let (mut rope, mut start_offset) = (Self { slices }, 0);
         for (offset, payload) in payloads {
-            rope.push(buffer.slice(start..offset));
+            rope.push(buffer.slice(start_offset..offset));
             rope.push(payload);
-            start = offset;
+            start_offset = offset;
         }
-        rope.push(buffer.slice(start..));
+        rope.push(buffer.slice(start_offset..));
         rope
     }
 
     pub(super) fn len(&self) -> usize {
-        self.slices.last().map_or(0, |(end, _)| *end)
+        self.slices.last().map_or(0, |(end_offset, _)| *end_offset)
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -57,12 +57,12 @@ impl Rope {
         self.slices.iter().map(|(_, slice)| slice)
     }
 
-    /// Replaces the last slice with the same range of `original`, if their bytes are equal.
-    pub(super) fn share_last(&mut self, original: &Self) {
-        if let Some((end, last_slice)) = self.slices.last_mut()
-            && *end <= original.len()
+    /// Replaces the last slice with the same range of `original_rope`, if their bytes are equal.
+    pub(super) fn share_last(&mut self, original_rope: &Self) {
+        if let Some((end_offset, last_slice)) = self.slices.last_mut()
+            && *end_offset <= original_rope.len()
         {
-            let shared_slice = original.slice(*end - last_slice.len()..*end);
+            let shared_slice = original_rope.slice(*end_offset - last_slice.len()..*end_offset);
             if shared_slice == *last_slice {
                 *last_slice = shared_slice;
             }
@@ -72,17 +72,20 @@ impl Rope {
     /// The bytes of `range`. They are copied only if they span several slices.
     pub(super) fn slice(&self, range: Range<usize>) -> Bytes {
         assert!(range.end <= self.len(), "{range:?} exceeds the rope");
-        let first_index = self.slices.partition_point(|(end, _)| *end <= range.start);
+        let first_index = self
+            .slices
+            .partition_point(|(end_offset, _)| *end_offset <= range.start);
         let mut joined_bytes = Vec::new();
-        for (end, slice) in &self.slices[first_index..] {
-            let start = end - slice.len();
-            let range_in_slice = range.start.saturating_sub(start)..range.end.min(*end) - start;
+        for (end_offset, slice) in &self.slices[first_index..] {
+            let start_offset = end_offset - slice.len();
+            let range_in_slice =
+                range.start.saturating_sub(start_offset)..range.end.min(*end_offset) - start_offset;
             if range_in_slice.len() == range.len() {
                 return slice.slice(range_in_slice);
             }
             joined_bytes.reserve_exact(range.len() - joined_bytes.len());
             joined_bytes.extend_from_slice(&slice[range_in_slice]);
-            if *end >= range.end {
+            if *end_offset >= range.end {
                 break;
             }
         }
@@ -130,13 +133,13 @@ mod tests {
 
     #[test]
     fn only_equal_bytes_are_shared() {
-        let original = Rope::from(Bytes::from("abcd"));
+        let original_rope = Rope::from(Bytes::from("abcd"));
         for (last_slice, is_shared) in [("cd", true), ("cx", false), ("cde", false)] {
-            let copy = Bytes::copy_from_slice(last_slice.as_bytes());
-            let mut rope = Rope::from_iter(["ab".into(), copy.clone()]);
-            rope.share_last(&original);
+            let slice_copy = Bytes::copy_from_slice(last_slice.as_bytes());
+            let mut rope = Rope::from_iter(["ab".into(), slice_copy.clone()]);
+            rope.share_last(&original_rope);
             assert_eq!(rope.slice(2..rope.len()), last_slice);
-            assert_eq!(copy.is_unique(), is_shared);
+            assert_eq!(slice_copy.is_unique(), is_shared);
         }
     }
 }

@@ -72,7 +72,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                     self.propose_incarnation();
                 }
             }
-            Event::Committed(run) => self.apply(now, run, effects),
+            Event::Committed(entries) => self.apply(now, entries, effects),
             Event::ReadReady { token, index } => {
                 if let Role::Hosting(hosted) = &mut self.role {
                     hosted.on_read_ready(*token, *index);
@@ -119,8 +119,8 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
     }
 
-    /// If this replica leads, transfers leadership to `to`, or to any other machine.
-    pub(crate) fn transfer_leadership(&mut self, to: Option<NodeId>) {
+    /// If this replica leads, transfers leadership to `target`, or to any other machine.
+    pub(crate) fn transfer_leadership(&mut self, target: Option<NodeId>) {
         if self.leader == Some(self.config.node) && !self.is_transfer_pending {
             self.is_transfer_pending = true;
             // Do not pick a machine that is down: the leader may reject proposals while it waits
@@ -130,9 +130,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                 let mut peers = view.iter().flat_map(|view| &view.peers);
                 peers.any(|peer| peer.node == node && peer.active == Some(false))
             };
-            let to = to.filter(|node| !is_inactive(*node));
-            self.transfer_target = to;
-            self.request_transfer(to);
+            let target = target.filter(|node| !is_inactive(*node));
+            self.transfer_target = target;
+            self.request_transfer(target);
         }
     }
 
@@ -145,10 +145,10 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
     }
 
-    fn request_transfer(&mut self, to: Option<NodeId>) {
+    fn request_transfer(&mut self, target: Option<NodeId>) {
         let token = TRANSFER_TOKEN;
         self.group_requests
-            .push(Request::TransferLeadership { token, to });
+            .push(Request::TransferLeadership { token, to: target });
     }
 
     /// Ends the current incarnation, or the attempt to begin one.
@@ -188,9 +188,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             boot: self.boot,
             attempt: self.attempt,
         };
-        let mut bytes = Vec::new();
-        command.encode(&mut bytes);
-        self.propose(Commands::one(&bytes));
+        let mut encoded_command = Vec::new();
+        command.encode(&mut encoded_command);
+        self.propose(Commands::one(&encoded_command));
     }
 
     fn propose(&mut self, commands: Commands) {
@@ -201,23 +201,23 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     }
 
     /// Applies committed entries.
-    fn apply(&mut self, now: Time, run: &Run, effects: &mut Effects<Self>) {
+    fn apply(&mut self, now: Time, entries: &Run, effects: &mut Effects<Self>) {
         assert!(
-            run.first() == self.applied_index.next(),
-            "state machine safety: {run:?} is delivered after {}",
+            entries.first() == self.applied_index.next(),
+            "state machine safety: {entries:?} is delivered after {}",
             self.applied_index
         );
         self.record_snapshot_point();
         let mut released_through = None;
-        if run.kind() == EntryKind::Command {
-            for command in run.shared_payloads() {
+        if entries.kind() == EntryKind::Command {
+            for command in entries.shared_payloads() {
                 let position_before = self.log.current_position();
                 match self.log.apply(command) {
                     ApplyOutcome::IncarnationStarted(host_claim) => {
-                        self.on_incarnation_started(now, host_claim, run.epoch(), effects)
+                        self.on_incarnation_started(now, host_claim, entries.epoch(), effects)
                     }
                     ApplyOutcome::Released(lsn) => released_through = Some(lsn),
-                    ApplyOutcome::RecordWritten(lsn) => self.detach_record(lsn, run),
+                    ApplyOutcome::RecordWritten(lsn) => self.detach_record(lsn, entries),
                     ApplyOutcome::NoEffect if self.log.current_position() != position_before => {
                         self.detach_part()
                     }
@@ -225,21 +225,21 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                 }
             }
         }
-        (self.applied_index, self.applied_epoch) = (run.last(), run.epoch());
-        self.bytes_since_reclaim += run.payload_bytes();
-        self.bytes_since_snapshot += run.payload_bytes();
+        (self.applied_index, self.applied_epoch) = (entries.last(), entries.epoch());
+        self.bytes_since_reclaim += entries.payload_bytes();
+        self.bytes_since_snapshot += entries.payload_bytes();
         if let Some(released_through) = released_through {
             self.compact_released(released_through, effects);
         }
         self.compact_if_due(effects);
     }
 
-    /// On the host, keeps the record that `run` has just committed only once in memory.
-    fn detach_record(&mut self, lsn: Lsn, run: &Run) {
+    /// On the host, keeps the record that `entries` has just committed only once in memory.
+    fn detach_record(&mut self, lsn: Lsn, entries: &Run) {
         if let Role::Hosting(hosted) = &mut self.role {
             let original_encoding = hosted.take_shared_encoding(lsn);
             // A short record would keep the long ones of its run alive.
-            if original_encoding.is_some() || run.payload_bytes() >= SHARED_BYTES_MIN {
+            if original_encoding.is_some() || entries.payload_bytes() >= SHARED_BYTES_MIN {
                 self.log.detach_last(original_encoding);
             }
         }
@@ -270,7 +270,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         effects: &mut Effects<Self>,
     ) {
         let incarnation = self.log.incarnation;
-        self.note_host(incarnation, host_claim.0);
+        self.record_latest_host(incarnation, host_claim.0);
         let is_own_claim = match &self.role {
             Role::Claiming {
                 epoch: claimed_epoch,
@@ -298,7 +298,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
     }
 
-    pub(super) fn note_host(&mut self, incarnation: Boot, node: NodeId) {
+    pub(super) fn record_latest_host(&mut self, incarnation: Boot, node: NodeId) {
         if incarnation >= self.latest_incarnation.0 {
             self.latest_incarnation = (incarnation, Some(node));
         }
@@ -354,10 +354,10 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             }
             let follow_up_requests =
                 hosted.advance_durable_lsn(now, self.applied_index, self.log.last_lsn, effects);
-            let has_more = follow_up_requests.is_some();
+            let needs_another_batch = follow_up_requests.is_some();
             requests.extend(follow_up_requests.into_iter().flatten());
             self.submit_group_requests(requests);
-            if !has_more {
+            if !needs_another_batch {
                 return;
             }
         }
@@ -411,9 +411,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                 && self.log.last_lsn >= hosted.next_reclaim_lsn)
         {
             self.bytes_since_reclaim = 0;
-            if let Some(before) = self.log.lsn_at(record_count / 2) {
+            if let Some(before_lsn) = self.log.lsn_at(record_count / 2) {
                 let batch_bytes_before = hosted.batch_bytes();
-                hosted.handle(now, Input::Reclaim(before));
+                hosted.handle(now, Input::Reclaim(before_lsn));
                 self.rewritten_bytes = hosted.batch_bytes() - batch_bytes_before;
             }
             // Only records after the rewritten ones count towards the next reclaim. With more than

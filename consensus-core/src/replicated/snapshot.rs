@@ -55,7 +55,7 @@ pub(super) struct OutgoingTransfer {
     /// Bytes of the next part.
     part_bytes: usize,
     /// Inquiries since the newest part.
-    inquiries: u8,
+    inquiry_count: u8,
 }
 
 /// A partly received snapshot. Lost in a crash.
@@ -78,12 +78,12 @@ impl IncomingTransfer {
     /// Appends the next part. Returns false if it is not contiguous, or would exceed the snapshot's
     /// size.
     fn append_part(&mut self, offset: u64, part: &[u8]) -> bool {
-        let fits =
+        let is_next_part =
             offset == self.received_bytes() && offset + part.len() as u64 <= self.manifest.size;
-        if fits {
+        if is_next_part {
             self.state.extend_from_slice(part);
         }
-        fits
+        is_next_part
     }
 }
 
@@ -164,7 +164,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             id,
             last_sent_offset: None,
             part_bytes: FIRST_PART_BYTES.min(self.config.snapshot_part_bytes),
-            inquiries: 0,
+            inquiry_count: 0,
         };
         self.outgoing_transfers.insert(to, transfer);
         self.send_part(to, id, 0..0, effects);
@@ -194,7 +194,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         effects.send(to, message);
         effects.set_timer(Timer::Snapshot(to), PART_TIMEOUT);
         if let Some(transfer) = self.outgoing_transfers.get_mut(&to) {
-            transfer.inquiries += u8::from(byte_range.is_empty());
+            transfer.inquiry_count += u8::from(byte_range.is_empty());
         }
     }
 
@@ -213,14 +213,14 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         let Some(transfer) = transfer.filter(|transfer| transfer.id == id) else {
             return;
         };
-        if transfer.inquiries == 0 {
+        if transfer.inquiry_count == 0 {
             // A late response to an inquiry. The next part is already in flight.
             if transfer.last_sent_offset >= Some(offset) {
                 return;
             }
             transfer.part_bytes = (2 * transfer.part_bytes).min(self.config.snapshot_part_bytes);
         }
-        (transfer.last_sent_offset, transfer.inquiries) = (Some(offset), 0);
+        (transfer.last_sent_offset, transfer.inquiry_count) = (Some(offset), 0);
         let part_bytes = transfer.part_bytes;
         if offset > 0 {
             // Without progress reports, the group would abandon the transfer.
@@ -230,11 +230,11 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
         match usize::try_from(offset)
             .ok()
-            .filter(|start| *start < snapshot_bytes)
+            .filter(|start_offset| *start_offset < snapshot_bytes)
         {
-            Some(start) => {
-                let end = snapshot_bytes.min(start.saturating_add(part_bytes));
-                self.send_part(to, id, start..end, effects);
+            Some(start_offset) => {
+                let end_offset = snapshot_bytes.min(start_offset.saturating_add(part_bytes));
+                self.send_part(to, id, start_offset..end_offset, effects);
             }
             None => {
                 self.outgoing_transfers.remove(&to);
@@ -252,8 +252,8 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         let id = transfer.id;
         // Only a leader retries. Otherwise this snapshot could displace one that the next leader is
         // sending.
-        if self.leader == Some(self.config.node) && transfer.inquiries < INQUIRIES_MAX {
-            if transfer.inquiries == 0 {
+        if self.leader == Some(self.config.node) && transfer.inquiry_count < INQUIRIES_MAX {
+            if transfer.inquiry_count == 0 {
                 transfer.part_bytes = (transfer.part_bytes / 2).max(min_part_bytes);
             }
             return self.send_part(peer, id, 0..0, effects);
@@ -273,8 +273,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         effects: &mut Effects<Self>,
     ) {
         let (id, snapshot_bytes) = (manifest.id, manifest.size);
-        let is_known = manifest.index <= self.applied_index || self.is_writing_snapshot(id);
-        if part.is_empty() && (is_known || self.stored_snapshot(id).is_some()) {
+        let is_already_covered =
+            manifest.index <= self.applied_index || self.is_writing_snapshot(id);
+        if part.is_empty() && (is_already_covered || self.stored_snapshot(id).is_some()) {
             effects.send(
                 from,
                 Message::SnapshotWanted {
@@ -283,7 +284,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                 },
             );
         }
-        if is_known {
+        if is_already_covered {
             return;
         }
         if self.stored_snapshot(id).is_some() {
@@ -291,7 +292,8 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                 .group_requests
                 .push(Request::SnapshotReceived { from, manifest });
         }
-        let is_other_snapshot = |incoming: &IncomingTransfer| incoming.manifest.id != id;
+        let is_other_snapshot =
+            |incoming_transfer: &IncomingTransfer| incoming_transfer.manifest.id != id;
         if offset == 0
             && self
                 .incoming_transfer
@@ -300,18 +302,18 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         {
             self.incoming_transfer = Some(IncomingTransfer::new(manifest));
         }
-        let Some(incoming) = self
+        let Some(incoming_transfer) = self
             .incoming_transfer
             .as_mut()
-            .filter(|incoming| !is_other_snapshot(incoming))
+            .filter(|incoming_transfer| !is_other_snapshot(incoming_transfer))
         else {
             return;
         };
         let (was_accepted, received_bytes) = (
-            incoming.append_part(offset, part),
-            incoming.received_bytes(),
+            incoming_transfer.append_part(offset, part),
+            incoming_transfer.received_bytes(),
         );
-        if received_bytes == incoming.manifest.size
+        if received_bytes == incoming_transfer.manifest.size
             && let Some(IncomingTransfer { manifest, state }) = self.incoming_transfer.take()
         {
             let state = Bytes::from(state);
@@ -354,7 +356,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         self.restore_count += 1;
         (self.applied_index, self.applied_epoch) = (manifest.index, manifest.epoch);
         if let Some((node, ..)) = self.log.host_claim {
-            self.note_host(self.log.incarnation, node);
+            self.record_latest_host(self.log.incarnation, node);
         }
         // A start that was proposed earlier may precede the release of records that a trailing
         // snapshot omits.
@@ -365,13 +367,13 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     /// that the group's log depends on, the newest, those being sent, and all that are still to be
     /// restored: a newer one may arrive while those are being written.
     pub(super) fn prune_snapshots(&mut self) -> Option<Lsn> {
-        let base_snapshot = self.group.protocol.snapshot();
+        let base_snapshot_id = self.group.protocol.snapshot();
         let newest_index = self.snapshot_index();
         let transfers = &self.outgoing_transfers;
         self.snapshots.retain(|snapshot| {
             let Manifest { id, index, .. } = *snapshot.manifest;
             let is_being_sent = transfers.values().any(|transfer| transfer.id == id);
-            Some(id) == base_snapshot
+            Some(id) == base_snapshot_id
                 || index == newest_index
                 || index > self.applied_index
                 || is_being_sent
@@ -379,12 +381,12 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         self.snapshots.iter().map(|snapshot| snapshot.lsn).min()
     }
 
-    /// Rewrites the snapshots whose records precede `before`.
-    pub(super) fn reclaim_snapshots(&mut self, before: Lsn, effects: &mut Effects<Self>) {
+    /// Rewrites the snapshots whose records precede `before_lsn`.
+    pub(super) fn reclaim_snapshots(&mut self, before_lsn: Lsn, effects: &mut Effects<Self>) {
         let old_snapshots = self
             .snapshots
             .iter()
-            .filter(|snapshot| snapshot.lsn < before);
+            .filter(|snapshot| snapshot.lsn < before_lsn);
         let old_snapshots =
             old_snapshots.filter(|snapshot| !self.is_writing_snapshot(snapshot.manifest.id));
         let to_rewrite = |snapshot: &Snapshot| {

@@ -87,10 +87,12 @@ impl<A: Algorithm> ServiceRunner<A> {
             self.calls
                 .take_queued(&mut self.queued_calls, &mut self.abandoned_calls);
         }
-        !self.queued_calls.is_empty() || !self.abandoned_calls.is_empty() || self.has_reports()
+        !self.queued_calls.is_empty()
+            || !self.abandoned_calls.is_empty()
+            || self.has_snapshot_reports()
     }
 
-    fn has_reports(&self) -> bool {
+    fn has_snapshot_reports(&self) -> bool {
         self.snapshots.as_ref().is_some_and(Snapshots::is_waiting)
     }
 
@@ -105,8 +107,8 @@ impl<A: Algorithm> ServiceRunner<A> {
         }
     }
 
-    fn handle_reports(&mut self, now: Time) {
-        if !self.has_reports() {
+    fn handle_snapshot_reports(&mut self, now: Time) {
+        if !self.has_snapshot_reports() {
             return;
         }
         let Some(snapshots) = &self.snapshots else {
@@ -115,8 +117,8 @@ impl<A: Algorithm> ServiceRunner<A> {
         let (reports, is_snapshot_requested) =
             (snapshots.take_reports(), snapshots.take_snapshot_request());
         let is_compaction_due = snapshots.take_compaction_request();
-        if let Some(bytes) = snapshots.take_new_interval() {
-            self.service.set_snapshot_bytes(bytes);
+        if let Some(interval_bytes) = snapshots.take_new_interval() {
+            self.service.set_snapshot_bytes(interval_bytes);
         }
         for report in reports {
             self.service.snapshot(now, report, &mut self.outbox);
@@ -183,9 +185,9 @@ impl<A: Algorithm> ServiceRunner<A> {
 
     /// Passes snapshot reports, up to one batch of fetched calls, and abandonments to the service.
     pub(super) fn handle_calls(&mut self, now: Time) {
-        self.handle_reports(now);
+        self.handle_snapshot_reports(now);
         if !self.abandoned_calls.is_empty() {
-            self.drop_abandoned();
+            self.drop_abandoned_calls();
         }
         let mut queued_calls = mem::take(&mut self.queued_calls);
         for queued_call in queued_calls.drain(..self.batch_calls_max.min(queued_calls.len())) {
@@ -199,13 +201,13 @@ impl<A: Algorithm> ServiceRunner<A> {
             }
         }
         self.counters.calls_open.set(self.open_call_count as u64);
-        let unsettled = self.service.unsettled();
-        self.counters.unsettled.set(unsettled as u64);
+        let unsettled_count = self.service.unsettled();
+        self.counters.unsettled.set(unsettled_count as u64);
     }
 
     /// Drops the calls that were abandoned before the service saw them, so that they never execute.
     #[cold]
-    fn drop_abandoned(&mut self) {
+    fn drop_abandoned_calls(&mut self) {
         let (abandoned_calls, calls) = (&mut self.abandoned_calls, &self.calls);
         abandoned_calls.sort_unstable();
         self.queued_calls.retain(|queued_call| {
@@ -284,10 +286,10 @@ impl<A: Algorithm> ServiceRunner<A> {
         is_stopping: impl Fn() -> bool,
     ) {
         self.counters.events.add(events.len() as u64);
-        let result = catch_unwind(AssertUnwindSafe(|| {
+        let delivery_result = catch_unwind(AssertUnwindSafe(|| {
             self.deliver_events(now, events, is_stopping)
         }));
-        if let Err(panic) = result {
+        if let Err(panic) = delivery_result {
             // A panic outside application code is a bug in this crate, so propagate it.
             let Some(entry) = self.service.applying() else {
                 resume_unwind(panic);
@@ -301,8 +303,8 @@ impl<A: Algorithm> ServiceRunner<A> {
         }
         self.publish_membership();
         self.publish_compaction();
-        if let Some(applied) = self.service.applied() {
-            self.counters.applied.set(applied.0);
+        if let Some(applied_index) = self.service.applied() {
+            self.counters.applied.set(applied_index.0);
         }
     }
 
@@ -348,7 +350,7 @@ impl<A: Algorithm> ServiceRunner<A> {
     /// The earlier of the service's next wake-up and the end of the wait for more calls to batch.
     pub(super) fn next_wake(&self) -> Option<Time> {
         let commit_delay_end = self.calls.commit_delay_end();
-        let commit_delay_end = commit_delay_end.map(|until| self.clock.time_of(until));
+        let commit_delay_end = commit_delay_end.map(|end_instant| self.clock.time_of(end_instant));
         [self.service.next_wake(), commit_delay_end]
             .into_iter()
             .flatten()
@@ -466,24 +468,27 @@ fn submit_snapshot_order(
 }
 
 /// Runs the application's restore, which may block or panic.
-fn run_restore(work: &mut dyn FnMut()) -> Result<(), NodeError> {
-    catch_unwind(AssertUnwindSafe(|| set_aside(work))).map_err(|panic| {
+fn run_restore(restore: &mut dyn FnMut()) -> Result<(), NodeError> {
+    catch_unwind(AssertUnwindSafe(|| set_aside(restore))).map_err(|panic| {
         let reason = panic_message(&*panic);
         NodeError::Restore { reason }
     })
 }
 
 fn panic_message(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().copied();
-    let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    text.unwrap_or("no panic message").into()
+    let message = panic.downcast_ref::<&str>().copied();
+    let message = message.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+    message.unwrap_or("no panic message").into()
 }
 
 /// If `apply` panicked because tokio does not allow blocking on its threads, appends the remedy to
 /// the message.
 fn with_remedy(mut reason: String) -> String {
     let tokio_messages = ["from within a runtime", "blocking is not allowed"];
-    if tokio_messages.iter().any(|text| reason.contains(text)) {
+    if tokio_messages
+        .iter()
+        .any(|tokio_message| reason.contains(tokio_message))
+    {
         reason.push_str(" In `apply`, call it inside `tokio::task::block_in_place`");
     }
     reason
@@ -492,13 +497,13 @@ fn with_remedy(mut reason: String) -> String {
 /// Runs slow, blocking work, such as restoring a state from disk. On a multi-threaded runtime, this
 /// thread's other tasks move to other threads in the meantime.
 #[doc(alias = "block_in_place")]
-pub fn set_aside<T>(work: impl FnOnce() -> T) -> T {
+pub fn set_aside<T>(job: impl FnOnce() -> T) -> T {
     use tokio::runtime::{Handle, RuntimeFlavor};
     let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
     if matches!(flavor, Ok(RuntimeFlavor::MultiThread)) {
-        tokio::task::block_in_place(work)
+        tokio::task::block_in_place(job)
     } else {
-        work()
+        job()
     }
 }
 

@@ -31,14 +31,14 @@ pub(super) type CommitIndexes = (Index, Option<Index>);
 /// The lag of each replicated log of a node.
 #[derive(Debug, Default)]
 pub(super) struct LagTracker {
-    logs: Vec<LogLag>,
+    log_lags: Vec<LogLag>,
     /// Whether the node's applied index refers to its only log.
     uses_applied_index: bool,
 }
 
 #[derive(Debug, Default)]
 struct LogLag {
-    commits: CommitIndexes,
+    commit_indexes: CommitIndexes,
     /// A commit index of the leader that the replica has not reached, and since when.
     target: Option<(Option<Index>, Time)>,
     /// The previous target was reached within [`CAUGHT_UP_LAG_MAX`].
@@ -48,17 +48,19 @@ struct LogLag {
 
 impl LogLag {
     fn measure(&mut self, now: Time, applied_index: Option<Index>) -> Option<Lag> {
-        let (local_index, leader_commit) =
-            (applied_index.unwrap_or(self.commits.0), self.commits.1);
+        let (local_index, leader_commit) = (
+            applied_index.unwrap_or(self.commit_indexes.0),
+            self.commit_indexes.1,
+        );
         if leader_commit.is_some_and(|leader_commit| local_index >= leader_commit) {
             (self.target, self.is_caught_up) = (None, true);
             return None;
         }
-        let (target, target_set_at) = self.target.unwrap_or((leader_commit, now));
-        let (target, target_age) = (target.or(leader_commit), now.since(target_set_at));
+        let (target_index, target_set_at) = self.target.unwrap_or((leader_commit, now));
+        let (target_index, target_age) = (target_index.or(leader_commit), now.since(target_set_at));
         self.is_caught_up &= target_age <= FALLEN_BEHIND_LAG;
-        self.target = Some((target, target_set_at));
-        if target.is_some_and(|target| local_index >= target) {
+        self.target = Some((target_index, target_set_at));
+        if target_index.is_some_and(|target_index| local_index >= target_index) {
             // A stale target, as from a new leader, is reached at once, so it takes two in a row.
             self.target = Some((leader_commit, now));
             self.is_caught_up |= target_age <= CAUGHT_UP_LAG_MAX && self.met_previous_target;
@@ -73,32 +75,33 @@ impl LogLag {
 
 impl LagTracker {
     /// Sets the commit indexes of all logs. `uses_applied_index`: entries must also be applied.
-    pub(super) fn update(&mut self, commits: &[CommitIndexes], uses_applied_index: bool) {
-        self.uses_applied_index = uses_applied_index && commits.len() == 1;
-        self.logs.resize_with(commits.len(), LogLag::default);
-        for (log, commits) in self.logs.iter_mut().zip(commits) {
-            log.commits = *commits;
+    pub(super) fn update(&mut self, commit_indexes: &[CommitIndexes], uses_applied_index: bool) {
+        self.uses_applied_index = uses_applied_index && commit_indexes.len() == 1;
+        self.log_lags
+            .resize_with(commit_indexes.len(), LogLag::default);
+        for (log_lag, commit_indexes) in self.log_lags.iter_mut().zip(commit_indexes) {
+            log_lag.commit_indexes = *commit_indexes;
         }
     }
 
     /// Forgets that the replicas had caught up. Without a leader they may miss any number of entries.
     pub(super) fn reset(&mut self) {
-        self.logs.clear();
+        self.log_lags.clear();
     }
 
     /// The lag of the first log that is behind. Call it after each update.
     pub(super) fn measure(&mut self, now: Time, applied_index: Index) -> Option<Lag> {
         let applied_index = self.uses_applied_index.then_some(applied_index);
         let lags = self
-            .logs
+            .log_lags
             .iter_mut()
-            .map(|log| log.measure(now, applied_index));
+            .map(|log_lag| log_lag.measure(now, applied_index));
         lags.fold(None, Option::or)
     }
 
     /// The leader's commit index in the first log.
     pub(super) fn leader_committed(&self) -> Option<Index> {
-        self.logs.first()?.commits.1
+        self.log_lags.first()?.commit_indexes.1
     }
 }
 
@@ -107,7 +110,7 @@ mod tests {
     use super::*;
 
     /// The state after `tick` tenths of a second.
-    fn lag(
+    fn measure_lag(
         tracker: &mut LagTracker,
         tick: u64,
         applied_index: u64,
@@ -120,34 +123,39 @@ mod tests {
     #[test]
     fn a_restarted_replica_is_behind_until_it_has_the_entries_of_the_leader() {
         let tracker = &mut LagTracker::default();
-        assert_eq!(lag(tracker, 0, 0, None), Some(Lag::Unknown));
-        assert_eq!(lag(tracker, 0, 0, Some(1)), Some(Lag::Entries(1)));
+        assert_eq!(measure_lag(tracker, 0, 0, None), Some(Lag::Unknown));
+        assert_eq!(measure_lag(tracker, 0, 0, Some(1)), Some(Lag::Entries(1)));
         for tick in 1..200 {
             assert_eq!(
-                lag(tracker, tick, tick, Some(200)),
+                measure_lag(tracker, tick, tick, Some(200)),
                 Some(Lag::Entries(200 - tick))
             );
         }
-        assert_eq!(lag(tracker, 200, 200, Some(200)), None);
+        assert_eq!(measure_lag(tracker, 200, 200, Some(200)), None);
     }
 
     #[test]
     fn load_and_short_stalls_do_not_make_the_verdict_flap() {
-        let (tracker, mut applied_index, mut changes) = (&mut LagTracker::default(), 0, Vec::new());
+        let (tracker, mut applied_index, mut state_changes) =
+            (&mut LagTracker::default(), 0, Vec::new());
         for tick in 1..300 {
             // The replica never has the newest entries, and stalls for two and for five seconds.
             if !(50..70).contains(&tick) && !(100..150).contains(&tick) {
                 applied_index = 1000 * (tick - 1);
             }
-            let is_caught_up = lag(tracker, tick, applied_index, Some(1000 * tick)).is_none();
-            if changes
+            let is_caught_up =
+                measure_lag(tracker, tick, applied_index, Some(1000 * tick)).is_none();
+            if state_changes
                 .last()
                 .is_none_or(|(_, was_caught_up)| *was_caught_up != is_caught_up)
             {
-                changes.push((tick, is_caught_up));
+                state_changes.push((tick, is_caught_up));
             }
         }
-        assert_eq!(changes, [(1, false), (3, true), (130, false), (152, true)]);
+        assert_eq!(
+            state_changes,
+            [(1, false), (3, true), (130, false), (152, true)]
+        );
     }
 
     #[test]

@@ -18,16 +18,16 @@ use tokio::time::Instant;
 /// added.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
-    start: Instant,
+    started_at: Instant,
     /// Returns the total time for which the machine has been suspended.
-    read_suspended_time: fn(Reading) -> Duration,
+    read_suspended_time: fn(Freshness) -> Duration,
     /// That total when the node started.
     suspended_at_start: Duration,
 }
 
 /// How fresh a reading of the suspended time must be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Reading {
+enum Freshness {
     Fresh,
     /// The value of the last fresh reading. This is enough for converting an instant, since the
     /// machine could just as well be suspended right after a fresh one.
@@ -42,53 +42,53 @@ impl Clock {
             }
             Some(_) => Self::with_suspend_source(|_| {
                 platform::simulated()
-                    .map(|platform| platform.suspended())
+                    .map(|process| process.suspended())
                     .unwrap_or_default()
             }),
-            None => Self::with_suspend_source(suspended),
+            None => Self::with_suspend_source(total_suspended_time),
         }
     }
 
-    fn with_suspend_source(read_suspended_time: fn(Reading) -> Duration) -> Self {
+    fn with_suspend_source(read_suspended_time: fn(Freshness) -> Duration) -> Self {
         Self {
-            start: Instant::now(),
+            started_at: Instant::now(),
             read_suspended_time,
-            suspended_at_start: read_suspended_time(Reading::Fresh),
+            suspended_at_start: read_suspended_time(Freshness::Fresh),
         }
     }
 
-    fn suspended_since_start(self, reading: Reading) -> Duration {
-        (self.read_suspended_time)(reading).saturating_sub(self.suspended_at_start)
+    fn suspended_since_start(self, freshness: Freshness) -> Duration {
+        (self.read_suspended_time)(freshness).saturating_sub(self.suspended_at_start)
     }
 
     #[inline]
     pub(super) fn now(self) -> Time {
-        self.convert(Instant::now(), Reading::Fresh)
+        self.convert(Instant::now(), Freshness::Fresh)
     }
 
     /// Converts an instant of tokio's clock to this clock. An instant before the last suspension is
     /// mapped to a later time than it really was.
     pub(super) fn time_of(self, instant: Instant) -> Time {
-        self.convert(instant, Reading::Cached)
+        self.convert(instant, Freshness::Cached)
     }
 
-    fn convert(self, instant: Instant, reading: Reading) -> Time {
-        let awake_time = instant.saturating_duration_since(self.start);
-        let elapsed_nanos = (awake_time + self.suspended_since_start(reading)).as_nanos();
+    fn convert(self, instant: Instant, freshness: Freshness) -> Time {
+        let awake_time = instant.saturating_duration_since(self.started_at);
+        let elapsed_nanos = (awake_time + self.suspended_since_start(freshness)).as_nanos();
         Time::from_nanos(u64::try_from(elapsed_nanos).unwrap_or(u64::MAX))
     }
 
     /// Converts a time to an instant of tokio's clock, for sleeping.
     pub(super) fn instant_of(self, time: Time) -> Instant {
-        let suspended_time = self.suspended_since_start(Reading::Cached);
-        self.start + time.since(Time::ZERO).saturating_sub(suspended_time)
+        let suspended_time = self.suspended_since_start(Freshness::Cached);
+        self.started_at + time.since(Time::ZERO).saturating_sub(suspended_time)
     }
 }
 
 /// The total time for which this machine has been suspended since boot. Never decreases, and
 /// increases only through a suspension.
 #[cfg(target_os = "linux")]
-fn suspended(reading: Reading) -> Duration {
+fn total_suspended_time(freshness: Freshness) -> Duration {
     use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
     use rustix::time::{ClockId, clock_gettime};
     static CACHED_NANOS: AtomicU64 = AtomicU64::new(0);
@@ -100,18 +100,22 @@ fn suspended(reading: Reading) -> Duration {
     };
     // Read in this order, so that preemption between the two readings makes the result too small
     // and never too large.
-    let measure = || {
+    let measure_suspended_nanos = || {
         let boottime_nanos = read_nanos(ClockId::Boottime);
         boottime_nanos.saturating_sub(read_nanos(ClockId::Monotonic))
     };
     let mut cached_nanos = CACHED_NANOS.load(Relaxed);
-    if reading == Reading::Fresh && measure() > cached_nanos + SUSPEND_NANOS_MIN {
+    if freshness == Freshness::Fresh && measure_suspended_nanos() > cached_nanos + SUSPEND_NANOS_MIN
+    {
         // This is rare. Errors are always negative, so the largest of several samples is the most
         // accurate.
-        let best_sample = (0..16).map(|_| measure()).max().unwrap_or_default();
+        let largest_sample_nanos = (0..16)
+            .map(|_| measure_suspended_nanos())
+            .max()
+            .unwrap_or_default();
         cached_nanos = CACHED_NANOS
-            .fetch_max(best_sample, Relaxed)
-            .max(best_sample);
+            .fetch_max(largest_sample_nanos, Relaxed)
+            .max(largest_sample_nanos);
     }
     Duration::from_nanos(cached_nanos)
 }
@@ -119,27 +123,27 @@ fn suspended(reading: Reading) -> Duration {
 /// The total time for which this machine has slept since the first call. On macOS,
 /// `CLOCK_MONOTONIC` runs during sleep, and the standard library's `Instant` does not.
 #[cfg(target_vendor = "apple")]
-fn suspended(_: Reading) -> Duration {
+fn total_suspended_time(_: Freshness) -> Duration {
     use rustix::time::{ClockId, clock_gettime};
     use sleep_meter::{Sample, SleepMeter};
     use std::sync::{LazyLock, Mutex, PoisonError};
     static METER: LazyLock<(std::time::Instant, Mutex<SleepMeter>)> =
         LazyLock::new(|| (std::time::Instant::now(), Mutex::default()));
-    let (start, meter) = &*METER;
+    let (meter_started_at, meter) = &*METER;
     // Read the clocks under the lock, so that the samples are recorded in order.
     let mut meter = meter.lock().unwrap_or_else(PoisonError::into_inner);
-    let awake_before = start.elapsed();
+    let awake_before = meter_started_at.elapsed();
     let now = clock_gettime(ClockId::Monotonic);
     meter.record(Sample {
         awake_before,
         continuous: Duration::new(now.tv_sec as u64, now.tv_nsec as u32),
-        awake_after: start.elapsed(),
+        awake_after: meter_started_at.elapsed(),
     })
 }
 
 /// The suspended time is not available on this platform.
 #[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
-const fn suspended(_: Reading) -> Duration {
+const fn total_suspended_time(_: Freshness) -> Duration {
     Duration::ZERO
 }
 
@@ -154,8 +158,8 @@ impl TimerRng {
 
     /// A random duration in `range`, or its start if the range is empty.
     pub(super) fn random_duration(&mut self, range: &RangeInclusive<Duration>) -> Duration {
-        let nanos = |duration: &Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-        let (min_nanos, max_nanos) = (nanos(range.start()), nanos(range.end()));
+        let to_nanos = |duration: &Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+        let (min_nanos, max_nanos) = (to_nanos(range.start()), to_nanos(range.end()));
         if min_nanos >= max_nanos {
             return *range.start();
         }

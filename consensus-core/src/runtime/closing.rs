@@ -12,9 +12,9 @@ use tokio::{runtime::Handle, sync::oneshot, time::timeout};
 const START_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The value to drop, and the sender that reports completion. The first available thread takes it.
-type Slot = Mutex<Option<(Box<dyn Send>, oneshot::Sender<()>)>>;
+type DropSlot = Mutex<Option<(Box<dyn Send>, oneshot::Sender<()>)>>;
 
-fn drop_slot_value(slot: &Slot) {
+fn drop_slot_value(slot: &DropSlot) {
     let slot_contents = lock(slot).take();
     if let Some((value, done_tx)) = slot_contents {
         drop(value);
@@ -107,15 +107,15 @@ mod tests {
             .enable_time()
             .build()
             .expect("a runtime");
-        let (sender, receiver) = mpsc::channel();
+        let (thread_name_tx, thread_name_rx) = mpsc::channel();
         runtime.block_on(async {
-            assert!(close_aside(DropThreadReporter(sender.clone())).await);
+            assert!(close_aside(DropThreadReporter(thread_name_tx.clone())).await);
             let (release_tx, release_rx) = mpsc::channel::<()>();
             drop(spawn_blocking(move || release_rx.recv()));
-            assert!(close_aside(DropThreadReporter(sender)).await);
+            assert!(close_aside(DropThreadReporter(thread_name_tx)).await);
             drop(release_tx);
         });
-        let thread_names: Vec<_> = receiver.iter().collect();
+        let thread_names: Vec<_> = thread_name_rx.iter().collect();
         assert_eq!(thread_names, ["of the runtime", "closing"]);
     }
 }

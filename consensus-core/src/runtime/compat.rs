@@ -32,10 +32,10 @@ pub fn start_resting<A: Runnable, T: Transport<A::Message>>(
     parts: NodeParts<A, T>,
     service: Box<dyn Service<A> + Send>,
     snapshots: Option<Snapshots>,
-    rests_after: u8,
+    idle_heartbeats: u8,
 ) -> Result<Running<A>, NodeError> {
     let context = Context {
-        rests_after: Some(rests_after),
+        rests_after: Some(idle_heartbeats),
         ..Context::default()
     };
     start_on(parts, service, snapshots, &context)
@@ -52,12 +52,12 @@ pub fn start_among<A: Runnable, T: Transport<A::Message>>(
     parts: NodeParts<A, T>,
     service: Box<dyn Service<A> + Send>,
     snapshots: Option<Snapshots>,
-    rests_after: Option<u8>,
-    awake: &AwakeGroups,
+    idle_heartbeats: Option<u8>,
+    awake_groups: &AwakeGroups,
 ) -> Result<Running<A>, NodeError> {
     let context = Context {
-        among: Some(awake),
-        rests_after,
+        among: Some(awake_groups),
+        rests_after: idle_heartbeats,
         own_disk: None,
         records: None,
     };

@@ -17,22 +17,23 @@ const IN_FLIGHT_MAX: usize = 65_536;
 /// The latencies between the nodes of [`distant_cluster`]. They may change while the nodes run.
 /// Clones share the same table.
 #[derive(Clone, Debug)]
+#[doc(alias = "LatencyTable")]
 pub struct Distances(Arc<Mutex<Latencies>>);
 
 #[derive(Debug)]
 struct Latencies {
     default_latency: Duration,
-    per_link: SortedMap<(NodeId, NodeId), Option<Duration>>,
+    link_latencies: SortedMap<(NodeId, NodeId), Option<Duration>>,
 }
 
 impl Distances {
     /// A message takes `one_way_latency` between any two nodes.
     #[must_use]
     pub fn new(one_way_latency: Duration) -> Self {
-        let per_link = SortedMap::new();
+        let link_latencies = SortedMap::new();
         Self(Arc::new(Mutex::new(Latencies {
             default_latency: one_way_latency,
-            per_link,
+            link_latencies,
         })))
     }
 
@@ -40,13 +41,13 @@ impl Distances {
     pub fn set(&self, a: NodeId, b: NodeId, one_way_latency: Option<Duration>) {
         let mut latencies = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         latencies
-            .per_link
+            .link_latencies
             .insert((a.min(b), a.max(b)), one_way_latency);
     }
 
     fn latency_between(&self, a: NodeId, b: NodeId) -> Option<Duration> {
         let latencies = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let link_latency = latencies.per_link.get(&(a.min(b), a.max(b))).copied();
+        let link_latency = latencies.link_latencies.get(&(a.min(b), a.max(b))).copied();
         link_latency.unwrap_or(Some(latencies.default_latency))
     }
 }
@@ -54,29 +55,29 @@ impl Distances {
 /// One node's transport to the others.
 struct LatencyTransport<M> {
     node: NodeId,
-    distances: Distances,
+    latency_table: Distances,
     peers: Vec<(NodeId, mpsc::Sender<(Instant, M)>)>,
 }
 
 impl<M: Wire + Send + 'static> LatencyTransport<M> {
-    fn new(node: NodeId, distances: &Distances, inboxes: &[(NodeId, Inbox<M>)]) -> Self {
-        let others = inboxes.iter().filter(|(peer, _)| *peer != node);
-        let peers = others.map(|(peer, inbox)| {
-            let (sender, mut in_flight) = mpsc::channel(IN_FLIGHT_MAX);
+    fn new(node: NodeId, latency_table: &Distances, inboxes: &[(NodeId, Inbox<M>)]) -> Self {
+        let other_inboxes = inboxes.iter().filter(|(peer, _)| *peer != node);
+        let peers = other_inboxes.map(|(peer, inbox)| {
+            let (in_flight_tx, mut in_flight_rx) = mpsc::channel(IN_FLIGHT_MAX);
             let inbox = inbox.clone();
             tokio::spawn(async move {
-                while let Some((deliver_at, message)) = in_flight.recv().await {
+                while let Some((deliver_at, message)) = in_flight_rx.recv().await {
                     sleep_until(deliver_at).await;
                     if inbox.receive(node, message, 0).await.is_err() {
                         return;
                     }
                 }
             });
-            (*peer, sender)
+            (*peer, in_flight_tx)
         });
         Self {
             node,
-            distances: distances.clone(),
+            latency_table: latency_table.clone(),
             peers: peers.collect(),
         }
     }
@@ -86,7 +87,7 @@ impl<M: Wire + Send + 'static> Transport<M> for LatencyTransport<M> {
     fn send(&mut self, to: NodeId, message: M) {
         let link = self.peers.iter().find(|(peer, _)| *peer == to);
         if let (Some((_, link_sender)), Some(latency)) =
-            (link, self.distances.latency_between(self.node, to))
+            (link, self.latency_table.latency_between(self.node, to))
         {
             // Drop the message if too many are in flight, as a real link would.
             let _ = link_sender.try_send((Instant::now() + latency, message));
@@ -96,9 +97,12 @@ impl<M: Wire + Send + 'static> Transport<M> for LatencyTransport<M> {
     fn flush(&mut self) {}
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
-        let open_links = self.peers.iter().filter(|(_, link)| !link.is_closed());
+        let open_links = self
+            .peers
+            .iter()
+            .filter(|(_, link_sender)| !link_sender.is_closed());
         let round_trips = open_links.filter_map(|(peer, _)| {
-            let latency = self.distances.latency_between(self.node, *peer)?;
+            let latency = self.latency_table.latency_between(self.node, *peer)?;
             Some((*peer, latency * 2))
         });
         round_trips.collect()
@@ -112,11 +116,12 @@ impl<M: Wire + Send + 'static> Transport<M> for LatencyTransport<M> {
 ///
 /// # Panics
 /// Outside a tokio runtime, or if `node_count` is not a valid number of members.
+#[doc(alias = "cluster_with_latency")]
 pub fn distant_cluster<A: Runnable>(
     node_count: u16,
     protocol_options: &A::Options,
     options: &Options,
-    distances: &Distances,
+    latency_table: &Distances,
 ) -> Result<Vec<Running<A>>, NodeError> {
     let options = Options {
         idle_poll: Duration::ZERO,
@@ -125,11 +130,11 @@ pub fn distant_cluster<A: Runnable>(
     let parts = parts::<A>(node_count, protocol_options, &options);
     let inboxes: Vec<_> = parts
         .iter()
-        .map(|parts| (parts.node, parts.inbox.clone()))
+        .map(|node_parts| (node_parts.node, node_parts.inbox.clone()))
         .collect();
     let running_nodes = parts.into_iter().map(|node_parts| {
         start::<A, _>(NodeParts {
-            transport: LatencyTransport::new(node_parts.node, distances, &inboxes),
+            transport: LatencyTransport::new(node_parts.node, latency_table, &inboxes),
             node: node_parts.node,
             boot: node_parts.boot,
             members: node_parts.members,

@@ -29,7 +29,7 @@ use tokio::{sync::Notify, time::Instant};
 /// One call in this many is timed.
 const CALLS_PER_LATENCY_SAMPLE: u64 = 8;
 /// Number of queued calls that ends the commit delay, because the batch is large enough.
-const BATCH_CALLS: usize = 64;
+const FULL_BATCH_CALL_COUNT: usize = 64;
 /// Maximum number of responses delivered per lock acquisition, which blocks callers.
 const RESPONSES_PER_LOCK: usize = 256;
 
@@ -39,13 +39,13 @@ pub struct Handle(Arc<Calls>);
 
 #[derive(Debug)]
 pub(super) struct Calls {
-    queue: Mutex<Queue>,
+    queue: Mutex<CallQueue>,
     capacity_freed: Notify,
     wakeups: Arc<EventCount>,
     reports: Reports,
     counters: Arc<Counters>,
-    count_limit: usize,
-    bytes_limit: usize,
+    queued_calls_max: usize,
+    queued_bytes_max: usize,
     /// Maximum number of calls open at the service. Adjustable at run time.
     open_limit: AtomicUsize,
     /// The commit delay in microseconds: how long a call waits for others. Adjustable at run time.
@@ -53,12 +53,12 @@ pub(super) struct Calls {
 }
 
 #[derive(Debug, Default)]
-struct Queue {
+struct CallQueue {
     calls: VecDeque<QueuedCall>,
-    pending: PendingCalls,
+    pending_calls: PendingCalls,
     /// Total size of the queued calls' bodies.
-    bytes: usize,
-    abandoned: Vec<CallId>,
+    body_bytes: usize,
+    abandoned_call_ids: Vec<CallId>,
     submitted_count: u64,
     /// The end of the current commit delay.
     delayed_until: Option<Instant>,
@@ -66,8 +66,8 @@ struct Queue {
     last_client: Option<ClientId>,
     has_blocked_callers: bool,
     /// A call was rejected since the service last drained the queue.
-    has_rejected: bool,
-    stopped: bool,
+    has_rejected_call: bool,
+    is_stopped: bool,
 }
 
 /// A call that the service has not seen.
@@ -93,8 +93,8 @@ impl Handle {
             wakeups,
             reports,
             counters,
-            count_limit: options.calls_queued,
-            bytes_limit: options.calls_bytes,
+            queued_calls_max: options.calls_queued,
+            queued_bytes_max: options.calls_bytes,
             open_limit: AtomicUsize::new(options.calls_open),
             commit_delay_micros: AtomicU64::new(0),
         }))
@@ -115,10 +115,10 @@ impl Handle {
                 let mut queue = lock(&self.0.queue);
                 // A call that exceeded the remaining bytes is rejected until the queue is drained.
                 // Returning immediately would make its caller spin and starve the node.
-                let is_full = queue.has_rejected
-                    || queue.calls.len() >= self.0.count_limit
-                    || (queue.bytes >= self.0.bytes_limit && !queue.calls.is_empty());
-                if queue.stopped || !is_full {
+                let is_full = queue.has_rejected_call
+                    || queue.calls.len() >= self.0.queued_calls_max
+                    || (queue.body_bytes >= self.0.queued_bytes_max && !queue.calls.is_empty());
+                if queue.is_stopped || !is_full {
                     return;
                 }
                 queue.has_blocked_callers = true;
@@ -161,49 +161,49 @@ impl Handle {
         manage_request: Option<Box<Manage>>,
     ) -> Reply {
         let mut queue = lock(&self.0.queue);
-        if queue.stopped {
+        if queue.is_stopped {
             return Reply(ReplyState::Rejected(Refusal::ShuttingDown));
         }
         // An empty queue accepts a body that exceeds the byte limit.
-        let queued_bytes = queue.bytes + body.len();
-        let is_full = queue.calls.len() >= self.0.count_limit
-            || (queued_bytes > self.0.bytes_limit && !queue.calls.is_empty());
+        let queued_bytes = queue.body_bytes + body.len();
+        let is_full = queue.calls.len() >= self.0.queued_calls_max
+            || (queued_bytes > self.0.queued_bytes_max && !queue.calls.is_empty());
         if is_full && manage_request.is_none() {
-            queue.has_rejected = true;
+            queue.has_rejected_call = true;
             self.0.counters.refused_busy.add_shared(1);
             return Reply(ReplyState::Rejected(Refusal::Busy));
         }
-        queue.bytes = queued_bytes;
+        queue.body_bytes = queued_bytes;
         queue.submitted_count += 1;
         let accepted_at = queue
             .submitted_count
             .is_multiple_of(CALLS_PER_LATENCY_SAMPLE)
             .then(Instant::now);
-        let id = queue.pending.register(accepted_at);
+        let id = queue.pending_calls.register(accepted_at);
         let call = Call {
             id,
             client,
             sequence,
             body,
         };
-        let is_first = queue.calls.is_empty();
+        let was_queue_empty = queue.calls.is_empty();
         // An operator's request overtakes most queued calls, because it may be the remedy for an
         // overload.
-        let position = manage_request
+        let priority_position = manage_request
             .as_ref()
-            .map(|_| queue.calls.len().min(BATCH_CALLS));
+            .map(|_| queue.calls.len().min(FULL_BATCH_CALL_COUNT));
         let queued_call = QueuedCall {
             call,
             manage_request,
             accepted_at,
         };
-        match position {
-            Some(position) => queue.calls.insert(position, queued_call),
+        match priority_position {
+            Some(priority_position) => queue.calls.insert(priority_position, queued_call),
             None => queue.calls.push_back(queued_call),
         }
         let waits_for_batch = self.0.waits_for_batch(&mut queue, client);
         drop(queue);
-        if is_first || !waits_for_batch {
+        if was_queue_empty || !waits_for_batch {
             self.0.wakeups.notify();
         }
         Reply(ReplyState::Waiting(id, Arc::clone(&self.0)))
@@ -235,11 +235,11 @@ impl Calls {
     /// Notes a call by `client`, and returns whether the queued calls wait for more
     /// [PostgreSQL's `commit_delay`]. A lone client never waits, because no other call would join
     /// the batch.
-    fn waits_for_batch(&self, queue: &mut Queue, client: ClientId) -> bool {
+    fn waits_for_batch(&self, queue: &mut CallQueue, client: ClientId) -> bool {
         let last_client = queue.last_client.replace(client);
         let is_only_client = last_client.is_none_or(|last_client| last_client == client);
         let commit_delay_micros = self.commit_delay_micros.load(Relaxed);
-        if commit_delay_micros == 0 || queue.calls.len() >= BATCH_CALLS {
+        if commit_delay_micros == 0 || queue.calls.len() >= FULL_BATCH_CALL_COUNT {
             queue.delayed_until = None;
         } else if queue.calls.len() == 1 && !is_only_client {
             queue.delayed_until = Some(Instant::now() + Duration::from_micros(commit_delay_micros));
@@ -272,8 +272,8 @@ impl Calls {
         }
         queue.delayed_until = None;
         mem::swap(&mut queue.calls, calls);
-        (queue.bytes, queue.has_rejected) = (0, false);
-        abandoned_calls.append(&mut queue.abandoned);
+        (queue.body_bytes, queue.has_rejected_call) = (0, false);
+        abandoned_calls.append(&mut queue.abandoned_call_ids);
         if mem::take(&mut queue.has_blocked_callers) {
             self.capacity_freed.notify_waiters();
         }
@@ -291,7 +291,7 @@ impl Calls {
         while !responses.as_slice().is_empty() {
             let mut queue = lock(&self.queue);
             for (id, response) in responses.by_ref().take(RESPONSES_PER_LOCK) {
-                if let Some(mut completed_call) = queue.pending.complete(id, response) {
+                if let Some(mut completed_call) = queue.pending_calls.complete(id, response) {
                     wakers.extend(completed_call.waker.take());
                     on_completed(completed_call);
                 }
@@ -304,7 +304,7 @@ impl Calls {
     /// Frees an abandoned call after the service was notified. Returns false if it already had a
     /// response.
     pub(super) fn release(&self, id: CallId) -> bool {
-        lock(&self.queue).pending.release(id)
+        lock(&self.queue).pending_calls.release(id)
     }
 
     /// Rejects all queued and future calls.
@@ -317,8 +317,8 @@ impl Calls {
     /// unknown.
     pub(super) fn complete_all(&self, unhandled_calls: VecDeque<QueuedCall>) {
         self.stop_and_reject(unhandled_calls);
-        let open_calls = lock(&self.queue).pending.waiting_calls();
-        let mut responses = open_calls
+        let open_call_ids = lock(&self.queue).pending_calls.waiting_calls();
+        let mut responses = open_call_ids
             .into_iter()
             .map(|id| (id, Answer::Unknown))
             .collect();
@@ -327,7 +327,7 @@ impl Calls {
 
     fn stop_and_reject(&self, mut unhandled_calls: VecDeque<QueuedCall>) {
         let mut queue = lock(&self.queue);
-        queue.stopped = true;
+        queue.is_stopped = true;
         self.capacity_freed.notify_waiters();
         unhandled_calls.append(&mut queue.calls);
         drop(queue);
@@ -359,7 +359,7 @@ impl Future for Reply {
         let response = match &self.0 {
             ReplyState::Rejected(refusal) => Answer::Refused(*refusal),
             ReplyState::Waiting(id, calls) => {
-                let poll_result = lock(&calls.queue).pending.poll(*id, context.waker());
+                let poll_result = lock(&calls.queue).pending_calls.poll(*id, context.waker());
                 let Some(response) = poll_result else {
                     return Poll::Pending;
                 };
@@ -378,8 +378,8 @@ impl Drop for Reply {
             return;
         };
         let mut queue = lock(&calls.queue);
-        if queue.pending.abandon(*id) && !queue.stopped {
-            queue.abandoned.push(*id);
+        if queue.pending_calls.abandon(*id) && !queue.is_stopped {
+            queue.abandoned_call_ids.push(*id);
             drop(queue);
             calls.wakeups.notify();
         }

@@ -29,14 +29,14 @@ const SERVICE_HANG_THRESHOLD: Duration = Duration::from_secs(10);
 fn election_reason(
     local_node: NodeId,
     previous_leader: Option<NodeId>,
-    is_lost: impl Fn(NodeId) -> bool,
+    is_peer_lost: impl Fn(NodeId) -> bool,
 ) -> String {
     match previous_leader {
         None => "it knew of no leader before".into(),
         Some(previous_leader) if previous_leader == local_node => {
             "it led before, and no other node has since".into()
         }
-        Some(previous_leader) if is_lost(previous_leader) => {
+        Some(previous_leader) if is_peer_lost(previous_leader) => {
             format!("node {previous_leader}, which led before, is lost")
         }
         Some(previous_leader) => {
@@ -75,11 +75,11 @@ impl LeaderChange {
             Some(leader) if leader == local_node => {
                 let connected_peers = round_trips();
                 // Some transports do not report round trips.
-                let is_lost = |node| {
+                let is_peer_lost = |node| {
                     !connected_peers.is_empty()
                         && connected_peers.iter().all(|(peer, _)| *peer != node)
                 };
-                let reason = election_reason(local_node, housekeeping.last_leader, is_lost);
+                let reason = election_reason(local_node, housekeeping.last_leader, is_peer_lost);
                 tracing::info!(group, epoch, "this node leads: {reason}");
             }
             Some(leader) => tracing::info!(group, epoch, "node {leader} leads"),
@@ -90,14 +90,14 @@ impl LeaderChange {
 
 fn log_hung_service(
     GroupId(group): GroupId,
-    applied: u64,
+    applied_index: u64,
     busy_duration: Duration,
     lacks_thread: bool,
 ) {
     if lacks_thread {
         tracing::error!(
             group,
-            applied,
+            applied = applied_index,
             "the application has waited for a thread for {busy_duration:?}, because other groups occupy all blocking threads of \
              the tokio runtime: stop this process, and allow more threads with \
              `max_blocking_threads`"
@@ -105,7 +105,7 @@ fn log_hung_service(
     } else {
         tracing::error!(
             group,
-            applied,
+            applied = applied_index,
             "the application has worked on one batch of commands for {busy_duration:?}; while it hangs, stop this node, \
              so that another one leads"
         );
@@ -119,21 +119,26 @@ fn log_new_warning(GroupId(group): GroupId, warning: Option<&str>) {
     }
 }
 
-fn update_lag(counters: &Counters, rosters: &[Roster], log: Option<&LogView>, has_leader: bool) {
-    let commits_of = |roster: &Roster| match NodeBug::ReadyWhileBehind.is_planted() {
+fn update_lag(
+    counters: &Counters,
+    rosters: &[Roster],
+    log_view: Option<&LogView>,
+    has_leader: bool,
+) {
+    let commit_indexes_of = |roster: &Roster| match NodeBug::ReadyWhileBehind.is_planted() {
         true => (roster.committed, Some(roster.committed)),
         false => (roster.committed, roster.leader_committed),
     };
-    let mut commit_indexes: Vec<_> = rosters.iter().map(commits_of).collect();
+    let mut commit_indexes: Vec<_> = rosters.iter().map(commit_indexes_of).collect();
     if commit_indexes.is_empty() {
         // A protocol without rosters reports only its own commit index.
-        commit_indexes.extend(log.map(|log| (log.commit, Some(log.commit))));
+        commit_indexes.extend(log_view.map(|log_view| (log_view.commit, Some(log_view.commit))));
     }
     let mut lag_tracker = lock(&counters.waits.catch_up);
     if !has_leader {
         lag_tracker.reset();
     }
-    lag_tracker.update(&commit_indexes, log.is_some());
+    lag_tracker.update(&commit_indexes, log_view.is_some());
     drop(lag_tracker);
     counters.lag();
 }
@@ -168,11 +173,11 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let is_leader = self.protocol.leader() == Some(self.outbound.node);
         let is_hung = is_leader && busy_duration >= SERVICE_HANG_THRESHOLD;
         if is_hung && !self.housekeeping.is_service_hung {
-            let (group, applied) = (
+            let (group, applied_index) = (
                 self.record_writer.reports.group(),
                 self.counters.applied.get(),
             );
-            log_hung_service(group, applied, busy_duration, channel.lacks_thread());
+            log_hung_service(group, applied_index, busy_duration, channel.lacks_thread());
         }
         self.housekeeping.is_service_hung = is_hung;
     }
@@ -204,25 +209,26 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if let Some(warning) = &self.housekeeping.last_warning {
             description = format!("{warning}; {description}");
         }
-        let (leader, log) = (self.protocol.leader(), self.protocol.view());
-        if let Some(log) = &log {
-            super::invariants::check_log(self.status_tx.borrow().log.as_ref(), log);
+        let (leader, log_view) = (self.protocol.leader(), self.protocol.view());
+        if let Some(log_view) = &log_view {
+            super::invariants::check_log(self.status_tx.borrow().log.as_ref(), log_view);
         }
         // Before the status, so that no reader combines a new leader with a stale lag.
         let rosters = self.protocol.rosters();
-        update_lag(counters, &rosters, log.as_ref(), leader.is_some());
+        update_lag(counters, &rosters, log_view.as_ref(), leader.is_some());
         self.status_tx.send_replace(Status {
             at: now,
             protocol: description,
             leader,
-            log,
+            log: log_view,
             last: self.effects.last(),
             durable: self.gate.durable(),
             disk_full: self.record_writer.reports.is_full(),
         });
         let leadership = (self.protocol.leader_epoch(), leader);
-        self.leadership_tx
-            .send_if_modified(|published| mem::replace(published, leadership) != leadership);
+        self.leadership_tx.send_if_modified(|published_leadership| {
+            mem::replace(published_leadership, leadership) != leadership
+        });
     }
 }
 
@@ -233,11 +239,11 @@ mod tests {
     #[test]
     fn the_election_reason_names_the_previous_leader_and_its_state() {
         let [local_node, other_node] = [1, 2].map(NodeId);
-        let reason =
+        let reason_for =
             |previous_leader, is_lost| election_reason(local_node, previous_leader, |_| is_lost);
-        assert_eq!(reason(None, false), "it knew of no leader before");
-        assert!(reason(Some(local_node), true).starts_with("it led before"));
-        assert!(reason(Some(other_node), true).ends_with("node 2, which led before, is lost"));
-        assert!(reason(Some(other_node), false).starts_with("node 2 led before"));
+        assert_eq!(reason_for(None, false), "it knew of no leader before");
+        assert!(reason_for(Some(local_node), true).starts_with("it led before"));
+        assert!(reason_for(Some(other_node), true).ends_with("node 2, which led before, is lost"));
+        assert!(reason_for(Some(other_node), false).starts_with("node 2 led before"));
     }
 }

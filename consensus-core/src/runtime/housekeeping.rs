@@ -95,11 +95,11 @@ impl Housekeeping {
     }
 
     pub(super) fn is_due(&self, now: Time, appended_bytes: u64, leader: Option<NodeId>) -> bool {
-        let step_bytes = self
+        let check_interval_bytes = self
             .space
             .check_interval_bytes
             .unwrap_or(RECLAIM_CHECK_BYTES);
-        appended_bytes >= self.appended_bytes + step_bytes.min(RECLAIM_CHECK_BYTES)
+        appended_bytes >= self.appended_bytes + check_interval_bytes.min(RECLAIM_CHECK_BYTES)
             || leader != self.leader
             || self.next_due().is_some_and(|due_at| due_at <= now)
     }
@@ -122,7 +122,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             .disk
             .reclaim(self.record_writer.reports.group());
         match reclaim_request {
-            Some(before) if !schedules_rewrites => self.shorten_log(now, before),
+            Some(before_lsn) if !schedules_rewrites => self.shorten_log(now, before_lsn),
             // In a shared log, other groups may make the next snapshot due a moment later, so the
             // rate limit stays.
             None if !self.record_writer.disk.is_shared() => {
@@ -167,15 +167,15 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         (produced_position, completed_position)
     }
 
-    /// Asks the protocol to release the records before `before`.
-    pub(super) fn shorten_log(&mut self, now: Time, before: Lsn) {
-        let covers_all_records = before > self.effects.last();
+    /// Asks the protocol to release the records before `before_lsn`.
+    pub(super) fn shorten_log(&mut self, now: Time, before_lsn: Lsn) {
+        let covers_all_records = before_lsn > self.effects.last();
         self.protocol
-            .handle(now, Input::Reclaim(before), &mut self.effects);
+            .handle(now, Input::Reclaim(before_lsn), &mut self.effects);
         let Some(reports) = &self.snapshot_reports else {
             return;
         };
-        if self.effects.release_before >= Some(before) {
+        if self.effects.release_before >= Some(before_lsn) {
             return;
         }
         // Shards decide for themselves when a quiet one is worth rewriting.
@@ -188,11 +188,11 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         // records, which take a sector each. But if a group has the log to itself and its state is
         // larger than the log, a snapshot would write more than it frees.
         let disk = &self.record_writer.disk;
-        let is_worthwhile = disk.is_shared()
+        let is_snapshot_worthwhile = disk.is_shared()
             || disk
                 .length()
                 .is_none_or(|log_bytes| log_bytes > reports.snapshot_bytes());
-        let is_due = is_worthwhile
+        let is_snapshot_due = is_snapshot_worthwhile
             && (covers_all_records
                 || self
                     .housekeeping
@@ -206,7 +206,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                     .free()
                     .is_some_and(|free_bytes| free_bytes < needed_bytes + needed_bytes / 4)
         };
-        if (is_due || lacks_space()) && self.housekeeping.try_request_snapshot(now) {
+        if (is_snapshot_due || lacks_space()) && self.housekeeping.try_request_snapshot(now) {
             reports.request_compaction();
         }
     }

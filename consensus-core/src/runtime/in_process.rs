@@ -18,7 +18,7 @@ struct Peer<M> {
     node: NodeId,
     inbox: Inbox<M>,
     /// The messages of the current batch.
-    messages: Vec<M>,
+    batch_messages: Vec<M>,
 }
 
 impl<M> Peers<M> {
@@ -27,12 +27,12 @@ impl<M> Peers<M> {
     where
         M: 'a,
     {
-        let others = inboxes.into_iter().filter(|(peer, _)| *peer != node);
-        let peers = others
+        let other_inboxes = inboxes.into_iter().filter(|(peer, _)| *peer != node);
+        let peers = other_inboxes
             .map(|(node, inbox)| Peer {
                 node,
                 inbox: inbox.clone(),
-                messages: Vec::new(),
+                batch_messages: Vec::new(),
             })
             .collect();
         Self { node, peers }
@@ -43,14 +43,14 @@ impl<M: Wire + Send + 'static> Transport<M> for Peers<M> {
     #[inline]
     fn send(&mut self, to: NodeId, message: M) {
         if let Some(peer) = self.peers.iter_mut().find(|peer| peer.node == to) {
-            peer.messages.push(message);
+            peer.batch_messages.push(message);
         }
     }
 
     #[inline]
     fn flush(&mut self) {
         for peer in &mut self.peers {
-            peer.inbox.deliver(self.node, &mut peer.messages);
+            peer.inbox.deliver(self.node, &mut peer.batch_messages);
         }
     }
 }
@@ -86,6 +86,7 @@ pub fn cluster<A: Runnable>(
 ///
 /// # Panics
 /// If `node_count` is not a valid number of members.
+#[doc(alias = "node_parts")]
 pub fn parts<A: Runnable>(
     node_count: u16,
     protocol_options: &A::Options,

@@ -36,31 +36,31 @@ struct InboxState<M> {
     lanes: Mutex<Lanes<M>>,
     space_freed: Notify,
     wakeups: Arc<EventCount>,
-    count_limit: usize,
-    bytes_limit: usize,
+    lane_messages_max: usize,
+    lane_bytes_max: usize,
 }
 
 #[derive(Debug)]
 struct Lanes<M> {
     control: Lane<M>,
     log: Lane<M>,
-    unreachable: SortedSet<NodeId>,
+    unreachable_peers: SortedSet<NodeId>,
     dropped_messages: u64,
     received_bytes: u64,
     has_waiters: bool,
-    stopped: bool,
+    is_stopped: bool,
 }
 
 #[derive(Debug)]
 struct Lane<M> {
-    items: VecDeque<ReceivedMessage<M>>,
+    messages: VecDeque<ReceivedMessage<M>>,
     bytes: usize,
 }
 
 impl<M> Default for Lane<M> {
     fn default() -> Self {
         Self {
-            items: VecDeque::new(),
+            messages: VecDeque::new(),
             bytes: 0,
         }
     }
@@ -72,29 +72,34 @@ impl<M> Inbox<M> {
             lanes: Mutex::new(Lanes {
                 control: Lane::default(),
                 log: Lane::default(),
-                unreachable: SortedSet::new(),
+                unreachable_peers: SortedSet::new(),
                 dropped_messages: 0,
                 received_bytes: 0,
                 has_waiters: false,
-                stopped: false,
+                is_stopped: false,
             }),
             space_freed: Notify::new(),
             wakeups,
-            count_limit: options.inbox_messages,
-            bytes_limit: options.inbox_bytes,
+            lane_messages_max: options.inbox_messages,
+            lane_bytes_max: options.inbox_bytes,
         }))
     }
 
-    /// Enqueues a message from an authenticated peer. `bytes` is its encoded size. Waits while the
+    /// Enqueues a message from an authenticated peer. `message_bytes` is its encoded size. Waits while the
     /// message's lane is full; do not read further from that peer's stream meanwhile.
     ///
     /// # Errors
     /// If the node has stopped.
-    pub async fn receive(&self, from: NodeId, message: M, bytes: usize) -> Result<(), Stopped>
+    pub async fn receive(
+        &self,
+        from: NodeId,
+        message: M,
+        message_bytes: usize,
+    ) -> Result<(), Stopped>
     where
         M: Wire,
     {
-        let accounted_bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let accounted_bytes = u32::try_from(message_bytes).unwrap_or(u32::MAX);
         let class = message.class();
         let mut received_message = Some((from, accounted_bytes, message));
         loop {
@@ -102,10 +107,10 @@ impl<M> Inbox<M> {
             let space_freed = self.0.space_freed.notified();
             {
                 let mut lanes = lock(&self.0.lanes);
-                if lanes.stopped {
+                if lanes.is_stopped {
                     return Err(Stopped);
                 }
-                if self.has_capacity(lanes.lane(class), bytes)
+                if self.has_capacity(lanes.lane(class), message_bytes)
                     && let Some(received_message) = received_message.take()
                 {
                     lanes.push(class, received_message);
@@ -122,17 +127,18 @@ impl<M> Inbox<M> {
     /// Like [`receive`](Self::receive), but never waits: if the lane is full, the message is
     /// dropped and counted, and its protocol retransmits it. For streams that several groups share,
     /// where one lagging group would block the others. Returns `false` if the message was dropped.
-    pub fn offer(&self, from: NodeId, message: M, bytes: usize) -> bool
+    #[doc(alias = "try_receive")]
+    pub fn offer(&self, from: NodeId, message: M, message_bytes: usize) -> bool
     where
         M: Wire,
     {
-        let accounted_bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let accounted_bytes = u32::try_from(message_bytes).unwrap_or(u32::MAX);
         let class = message.class();
         let mut lanes = lock(&self.0.lanes);
-        if lanes.stopped {
+        if lanes.is_stopped {
             return false;
         }
-        if !self.has_capacity(lanes.lane(class), bytes) {
+        if !self.has_capacity(lanes.lane(class), message_bytes) {
             lanes.dropped_messages += 1;
             return false;
         }
@@ -152,7 +158,7 @@ impl<M> Inbox<M> {
         }
         {
             let mut lanes = lock(&self.0.lanes);
-            if lanes.stopped {
+            if lanes.is_stopped {
                 messages.clear();
                 return;
             }
@@ -169,15 +175,16 @@ impl<M> Inbox<M> {
     }
 
     /// Reports that the connection to `node` is lost, as a hint to the protocol.
+    #[doc(alias = "report_unreachable")]
     pub fn unreachable(&self, node: NodeId) {
-        lock(&self.0.lanes).unreachable.insert(node);
+        lock(&self.0.lanes).unreachable_peers.insert(node);
         self.0.wakeups.notify();
     }
 
     // An empty lane accepts even a message that exceeds the byte limit.
-    fn has_capacity(&self, lane: &Lane<M>, bytes: usize) -> bool {
-        lane.items.len() < self.0.count_limit
-            && (lane.items.is_empty() || lane.bytes + bytes <= self.0.bytes_limit)
+    fn has_capacity(&self, lane: &Lane<M>, message_bytes: usize) -> bool {
+        lane.messages.len() < self.0.lane_messages_max
+            && (lane.messages.is_empty() || lane.bytes + message_bytes <= self.0.lane_bytes_max)
     }
 
     /// For the pump: swaps the lanes that `readable_lanes` allows into the corresponding lanes of `batch`,
@@ -190,8 +197,8 @@ impl<M> Inbox<M> {
         if readable_lanes == ReadableLanes::Everything && batch.log.is_empty() {
             lanes.log.swap(&mut batch.log);
         }
-        if !lanes.unreachable.is_empty() {
-            batch.unreachable = mem::take(&mut lanes.unreachable);
+        if !lanes.unreachable_peers.is_empty() {
+            batch.unreachable = mem::take(&mut lanes.unreachable_peers);
         }
         batch.dropped_messages = lanes.dropped_messages;
         batch.received_bytes = lanes.received_bytes;
@@ -203,7 +210,7 @@ impl<M> Inbox<M> {
     /// Closes the inbox and discards its messages.
     pub(super) fn stop(&self) {
         let mut lanes = lock(&self.0.lanes);
-        lanes.stopped = true;
+        lanes.is_stopped = true;
         lanes.control = Lane::default();
         lanes.log = Lane::default();
         drop(lanes);
@@ -256,19 +263,19 @@ impl<M> Lanes<M> {
         self.received_bytes += u64::from(received_message.1);
         let lane = self.lane(class);
         lane.bytes += received_message.1 as usize;
-        lane.items.push_back(received_message);
+        lane.messages.push_back(received_message);
     }
 }
 
 impl<M> Lane<M> {
     fn pop(&mut self) {
-        if let Some((_, bytes, _)) = self.items.pop_front() {
-            self.bytes -= bytes as usize;
+        if let Some((_, message_bytes, _)) = self.messages.pop_front() {
+            self.bytes -= message_bytes as usize;
         }
     }
 
     fn swap(&mut self, empty_queue: &mut VecDeque<ReceivedMessage<M>>) {
-        mem::swap(&mut self.items, empty_queue);
+        mem::swap(&mut self.messages, empty_queue);
         self.bytes = 0;
     }
 }

@@ -32,8 +32,8 @@ pub enum StoreViolation {
 
 /// Tests an implementation of [`Store`]. It writes about 300 blocks and 6 MiB.
 ///
-/// `create` returns a new blank store each time. `reopen` closes a store and opens it again, as
-/// abruptly as it can: **a missing sync is found only if `reopen` discards unsynced data**. Torn
+/// `create_store` returns a new blank store each time. `reopen_store` closes a store and opens it again, as
+/// abruptly as it can: **a missing sync is found only if `reopen_store` discards unsynced data**. Torn
 /// writes are not tested.
 ///
 /// ```
@@ -45,12 +45,12 @@ pub enum StoreViolation {
 /// # Errors
 /// The first rule that the store breaks.
 pub fn check_store<S: Store>(
-    mut create: impl FnMut() -> Result<S, StoreError>,
-    mut reopen: impl FnMut(S) -> Result<S, StoreError>,
+    mut create_store: impl FnMut() -> Result<S, StoreError>,
+    mut reopen_store: impl FnMut(S) -> Result<S, StoreError>,
 ) -> Result<(), StoreViolation> {
-    let mut other_store = create()?;
+    let mut other_store = create_store()?;
     other_store.append(1, &test_block(1))?;
-    let mut store = create()?;
+    let mut store = create_store()?;
     let id = store.id();
     if id.0 == 0 || id == other_store.id() {
         return Err(StoreViolation::Id);
@@ -73,12 +73,12 @@ pub fn check_store<S: Store>(
             last_block += 1;
             store.append(last_block, &test_block(last_block))?;
         }
-        if let Some(before) = release_before {
-            store.release(before)?;
-            first_live_block = before;
+        if let Some(first_retained_block) = release_before {
+            store.release(first_retained_block)?;
+            first_live_block = first_retained_block;
         }
         check_blocks(&store.load()?, first_live_block..=last_block)?;
-        store = reopen(store)?;
+        store = reopen_store(store)?;
         if store.id() != id {
             return Err(StoreViolation::Id);
         }
@@ -109,7 +109,7 @@ fn check_blocks(
     blocks: &[(u64, Bytes)],
     mut live_range: RangeInclusive<u64>,
 ) -> Result<(), StoreViolation> {
-    if !blocks.is_sorted_by(|a, b| a.0 < b.0) {
+    if !blocks.is_sorted_by(|earlier, later| earlier.0 < later.0) {
         return Err(StoreViolation::Order);
     }
     for (block_number, bytes) in blocks {

@@ -33,7 +33,7 @@ pub(super) struct Metadata {
     /// The disk with which each initial member first contacted this node.
     pub(super) bootstrap_disks: Vec<(NodeId, DiskId)>,
     first_block: u64,
-    first_record: Lsn,
+    first_record_lsn: Lsn,
 }
 
 impl Metadata {
@@ -57,11 +57,14 @@ impl Metadata {
             match self
                 .permanent_settings
                 .iter()
-                .find(|(other, _)| other == name)
+                .find(|(pinned_name, _)| pinned_name == name)
                 .cloned()
             {
-                Some((name, stored)) if stored != *value => {
-                    return Err(NodeError::SettingChanged { name, stored });
+                Some((name, stored_value)) if stored_value != *value => {
+                    return Err(NodeError::SettingChanged {
+                        name,
+                        stored: stored_value,
+                    });
                 }
                 Some(_) => {}
                 None => self
@@ -88,7 +91,7 @@ impl Field for Metadata {
         self.boot.put(out);
         self.bootstrap_disks.put(out);
         self.first_block.put(out);
-        self.first_record.put(out);
+        self.first_record_lsn.put(out);
     }
 
     fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
@@ -101,7 +104,7 @@ impl Field for Metadata {
             boot: Field::take(input)?,
             bootstrap_disks: Field::take(input)?,
             first_block: Field::take(input)?,
-            first_record: Field::take(input)?,
+            first_record_lsn: Field::take(input)?,
         })
     }
 }
@@ -170,13 +173,13 @@ pub(super) struct Journal<S> {
     next_block: u64,
     snapshot_block: Option<u64>,
     stored_bytes: u64,
-    compact_bytes: u64,
+    compaction_threshold_bytes: u64,
     /// The value of `stored_bytes` at which the next compaction is due.
     compact_at_bytes: u64,
 }
 
 impl<S: Store> Journal<S> {
-    fn new(store: S, metadata: Metadata, compact_bytes: u64) -> Self {
+    fn new(store: S, metadata: Metadata, compaction_threshold_bytes: u64) -> Self {
         Self {
             store,
             next_block: metadata.first_block,
@@ -186,23 +189,26 @@ impl<S: Store> Journal<S> {
             blocks: VecDeque::new(),
             snapshot_block: None,
             stored_bytes: 0,
-            compact_bytes,
-            compact_at_bytes: compact_bytes,
+            compaction_threshold_bytes,
+            compact_at_bytes: compaction_threshold_bytes,
         }
     }
 
     pub(super) fn create(
         mut store: S,
         metadata: Metadata,
-        compact_bytes: u64,
+        compaction_threshold_bytes: u64,
     ) -> Result<Self, NodeError> {
         if !store.load().map_err(NodeError::Store)?.is_empty() {
             return Err(NodeError::UsedStore);
         }
-        Ok(Self::new(store, metadata, compact_bytes))
+        Ok(Self::new(store, metadata, compaction_threshold_bytes))
     }
 
-    pub(super) fn open(mut store: S, compact_bytes: u64) -> Result<(Self, Contents), NodeError> {
+    pub(super) fn open(
+        mut store: S,
+        compaction_threshold_bytes: u64,
+    ) -> Result<(Self, Contents), NodeError> {
         let mut blocks = store.load().map_err(NodeError::Store)?;
         if blocks.is_empty() {
             return Err(NodeError::BlankStore);
@@ -214,7 +220,7 @@ impl<S: Store> Journal<S> {
             ));
         }
         blocks.retain(|(block_number, _)| *block_number >= metadata.first_block);
-        let mut journal = Self::new(store, metadata, compact_bytes);
+        let mut journal = Self::new(store, metadata, compaction_threshold_bytes);
         let mut contents = Contents::default();
         for (block_number, block) in blocks {
             journal.replay(block_number, block, &mut contents)?;
@@ -239,7 +245,7 @@ impl<S: Store> Journal<S> {
         for (kind, payload) in items {
             if kind == RECORD_KIND {
                 self.last_lsn = self.last_lsn.next();
-                if self.last_lsn >= self.metadata.first_record {
+                if self.last_lsn >= self.metadata.first_record_lsn {
                     contents.records.push((self.last_lsn, payload));
                 }
             } else if kind == SNAPSHOT_KIND {
@@ -264,13 +270,13 @@ impl<S: Store> Journal<S> {
     }
 
     #[inline]
-    fn push_item(&mut self, kind: u8, encode: impl FnOnce(&mut Vec<u8>)) {
+    fn push_item(&mut self, kind: u8, encode_payload: impl FnOnce(&mut Vec<u8>)) {
         if self.buffer.is_empty() {
             self.last_lsn.put(&mut self.buffer);
         }
         self.buffer.extend_from_slice(&[kind, 0, 0, 0, 0]);
         let payload_start = self.buffer.len();
-        encode(&mut self.buffer);
+        encode_payload(&mut self.buffer);
         let length =
             u32::try_from(self.buffer.len() - payload_start).expect("a record is below 4 GiB");
         self.buffer[payload_start - 4..payload_start].copy_from_slice(&length.to_le_bytes());
@@ -318,29 +324,36 @@ impl<S: Store> Journal<S> {
     /// Returns the LSN before which to reclaim. The newest records are spared: most would soon be
     /// obsolete anyway, and a follower that lags slightly would need a snapshot without them.
     pub(super) fn begin_compaction(&mut self) -> Option<Lsn> {
-        self.compact_at_bytes = self.stored_bytes.saturating_mul(2).max(self.compact_bytes);
+        self.compact_at_bytes = self
+            .stored_bytes
+            .saturating_mul(2)
+            .max(self.compaction_threshold_bytes);
         let mut newer_bytes = 0;
         let (last_lsn, _) = self.blocks.iter().rev().find(|(_, block_bytes)| {
             newer_bytes += block_bytes;
-            newer_bytes > self.compact_bytes / 4
+            newer_bytes > self.compaction_threshold_bytes / 4
         })?;
         Some(last_lsn.next())
     }
 
-    /// Deletes the blocks that hold only records before `before`, up to the newest snapshot.
+    /// Deletes the blocks that hold only records before `before_lsn`, up to the newest snapshot.
     #[cold]
-    pub(super) fn release(&mut self, before: Lsn) -> Result<(), NodeError> {
-        self.metadata.first_record = before.max(self.metadata.first_record);
+    pub(super) fn release(&mut self, before_lsn: Lsn) -> Result<(), NodeError> {
+        self.metadata.first_record_lsn = before_lsn.max(self.metadata.first_record_lsn);
         while Some(self.metadata.first_block) != self.snapshot_block
-            && let Some((_, block_bytes)) =
-                self.blocks.pop_front_if(|(last_lsn, _)| *last_lsn < before)
+            && let Some((_, block_bytes)) = self
+                .blocks
+                .pop_front_if(|(last_lsn, _)| *last_lsn < before_lsn)
         {
             self.metadata.first_block += 1;
             self.stored_bytes -= block_bytes;
         }
         // The old metadata may be in a deleted block.
         self.write_metadata()?;
-        self.compact_at_bytes = self.stored_bytes.saturating_mul(2).max(self.compact_bytes);
+        self.compact_at_bytes = self
+            .stored_bytes
+            .saturating_mul(2)
+            .max(self.compaction_threshold_bytes);
         self.store
             .release(self.metadata.first_block)
             .map_err(NodeError::Store)

@@ -128,7 +128,9 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
         self.log
             .proposals
             .retain(|proposal| proposal.token != token);
-        self.log.pending_reads.retain(|(_, read)| *read != token);
+        self.log
+            .pending_reads
+            .retain(|(_, read_token)| *read_token != token);
         self.enqueue(Request::Cancel { token });
     }
 
@@ -159,7 +161,7 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
             coming: Vec::new(),
             size: state.len() as u64,
         };
-        self.inputs
+        self.queued_inputs
             .push(QueuedInput::Snapshot(Box::new(manifest), state));
         Ok(())
     }
@@ -233,16 +235,19 @@ pub struct LogState {
     snapshots: Vec<(SnapshotId, Bytes)>,
     pub(super) snapshots_to_send: Vec<(NodeId, Box<Manifest>)>,
     /// The last snapshot sent to each peer, and until when it counts as in flight.
-    transfers: BTreeMap<NodeId, (SnapshotId, Time)>,
+    snapshot_transfers: BTreeMap<NodeId, (SnapshotId, Time)>,
     bytes_since_snapshot: u64,
-    compact_bytes: u64,
+    snapshot_threshold_bytes: u64,
 }
 
 impl LogState {
-    pub(super) fn new(snapshot: Option<(SnapshotId, Bytes)>, compact_bytes: u64) -> Self {
+    pub(super) fn new(
+        snapshot: Option<(SnapshotId, Bytes)>,
+        snapshot_threshold_bytes: u64,
+    ) -> Self {
         Self {
             snapshots: Vec::from_iter(snapshot),
-            compact_bytes,
+            snapshot_threshold_bytes,
             ..Self::default()
         }
     }
@@ -250,7 +255,7 @@ impl LogState {
     #[inline]
     pub(super) fn translate(&mut self, event: Event, events: &mut VecDeque<LogEvent>) {
         match event {
-            Event::Committed(run) => self.on_committed(run, events),
+            Event::Committed(entries) => self.on_committed(entries, events),
             Event::Appended {
                 token,
                 first: index,
@@ -261,7 +266,11 @@ impl LogState {
                     epoch,
                     token,
                 };
-                if self.proposals.back().is_none_or(|last| last.index <= index) {
+                if self
+                    .proposals
+                    .back()
+                    .is_none_or(|last_proposal| last_proposal.index <= index)
+                {
                     self.proposals.push_back(proposal);
                 } else {
                     // Proposals of an earlier leadership are still undecided.
@@ -272,7 +281,7 @@ impl LogState {
             Event::ReadReady { token, index } => {
                 let position = self
                     .pending_reads
-                    .partition_point(|(other, _)| *other <= index);
+                    .partition_point(|(other_index, _)| *other_index <= index);
                 self.pending_reads.insert(position, (index, token));
                 self.release_reads(events);
             }
@@ -292,12 +301,12 @@ impl LogState {
     }
 
     #[inline]
-    fn on_committed(&mut self, run: Run, events: &mut VecDeque<LogEvent>) {
-        let (mut next_index, last_index) = (run.first(), run.last());
-        let has_commands = run.kind() == EntryKind::Command;
-        self.last_delivered = (last_index, run.epoch());
+    fn on_committed(&mut self, entries: Run, events: &mut VecDeque<LogEvent>) {
+        let (mut next_index, last_index) = (entries.first(), entries.last());
+        let has_commands = entries.kind() == EntryKind::Command;
+        self.last_delivered = (last_index, entries.epoch());
         self.bytes_since_snapshot +=
-            (RUN_OVERHEAD_BYTES + run.count() + run.payload_bytes()) as u64;
+            (RUN_OVERHEAD_BYTES + entries.count() + entries.payload_bytes()) as u64;
         // Splits the run around this node's proposals. `token` belongs to the entry at `next_index`.
         let mut token = None;
         while let Some(proposal) = self
@@ -305,7 +314,7 @@ impl LogState {
             .pop_front_if(|proposal| proposal.index <= last_index)
         {
             // An index and an epoch identify an entry.
-            if !has_commands || proposal.epoch != run.epoch() {
+            if !has_commands || proposal.epoch != entries.epoch() {
                 let reason = Reason::NotLeader { hint: self.leader };
                 events.push_back(LogEvent::Rejected {
                     token: Some(proposal.token),
@@ -314,7 +323,7 @@ impl LogState {
                 continue;
             }
             if next_index < proposal.index
-                && let Some(commands) = run.cut(next_index..proposal.index)
+                && let Some(commands) = entries.cut(next_index..proposal.index)
             {
                 events.push_back(LogEvent::Committed {
                     commands,
@@ -323,25 +332,25 @@ impl LogState {
             }
             (next_index, token) = (proposal.index, Some(proposal.token));
             if next_index < last_index
-                && let Some(commands) = run.cut(next_index..next_index.next())
+                && let Some(commands) = entries.cut(next_index..next_index.next())
             {
                 events.push_back(LogEvent::Committed { commands, token });
                 (next_index, token) = (next_index.next(), None);
             }
         }
-        let remaining_run = if next_index == run.first() {
-            Some(run)
+        let remaining_entries = if next_index == entries.first() {
+            Some(entries)
         } else {
-            run.cut(next_index..last_index.next())
+            entries.cut(next_index..last_index.next())
         };
-        if has_commands && let Some(commands) = remaining_run {
+        if has_commands && let Some(commands) = remaining_entries {
             events.push_back(LogEvent::Committed { commands, token });
         }
         self.release_reads(events);
         // A large state is saved less often, so that snapshots take at most half of the writes.
         let log_exceeds_snapshot =
             |(_, state): &(_, Bytes)| self.bytes_since_snapshot > state.len() as u64;
-        if self.bytes_since_snapshot > self.compact_bytes
+        if self.bytes_since_snapshot > self.snapshot_threshold_bytes
             && self.snapshots.last().is_none_or(log_exceeds_snapshot)
         {
             self.bytes_since_snapshot = 0;
@@ -384,7 +393,10 @@ impl LogState {
     }
 
     pub(super) fn snapshot(&self, id: SnapshotId) -> Option<Bytes> {
-        let (_, state) = self.snapshots.iter().find(|(other, _)| *other == id)?;
+        let (_, state) = self
+            .snapshots
+            .iter()
+            .find(|(other_id, _)| *other_id == id)?;
         Some(state.clone())
     }
 
@@ -406,13 +418,13 @@ impl LogState {
     /// Returns false if the snapshot may still be in flight to `peer`, at 1 MB per second. The
     /// protocols repeat `SendSnapshot` until it arrives, and copies would clog a slow link.
     pub(super) fn begin_transfer(&mut self, peer: NodeId, manifest: &Manifest, now: Time) -> bool {
-        let previous_transfer = self.transfers.get(&peer);
+        let previous_transfer = self.snapshot_transfers.get(&peer);
         if previous_transfer
             .is_some_and(|(id, in_flight_until)| *id == manifest.id && now < *in_flight_until)
         {
             return false;
         }
-        self.transfers.insert(
+        self.snapshot_transfers.insert(
             peer,
             (manifest.id, now + Duration::from_micros(manifest.size)),
         );

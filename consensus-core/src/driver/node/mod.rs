@@ -89,7 +89,7 @@ pub struct Node<P: NodeProtocol, S> {
     peers: Peers,
     log: LogState,
     timers: Timers<P::Timer>,
-    inputs: Vec<QueuedInput<P>>,
+    queued_inputs: Vec<QueuedInput<P>>,
     events: VecDeque<EventOf<P>>,
     now: Time,
     /// When the buffered lazy records must be written.
@@ -180,15 +180,15 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         if protocol.snapshot() != contents.snapshot.as_ref().map(|(id, _)| *id) {
             return Err(NodeError::Damaged("the snapshot does not match the log"));
         }
-        let disk = if members.contains(metadata.node) {
-            let ids: Vec<_> = members.iter().map(|node| node.to_string()).collect();
-            settings.push(("members", ids.join(",")));
+        let own_disk = if members.contains(metadata.node) {
+            let member_ids: Vec<_> = members.iter().map(|node| node.to_string()).collect();
+            settings.push(("members", member_ids.join(",")));
             OwnDisk::initial(metadata.disk)
         } else {
             OwnDisk::replacement(metadata.disk)
         };
-        protocol.set_own_disk(disk);
-        let peers = Peers::new(metadata.node, disk, settings, &protocol);
+        protocol.set_own_disk(own_disk);
+        let peers = Peers::new(metadata.node, own_disk, settings, &protocol);
         let incarnation = u64::from(metadata.node.0) << 48 | u64::from(metadata.boot.0) << 16;
         // The boot number must be durable before a ballot or a transaction ID contains it.
         journal.write_metadata()?;
@@ -199,7 +199,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             peers,
             log: LogState::new(contents.snapshot, options.compact_bytes),
             timers: Timers::default(),
-            inputs: alloc::vec![QueuedInput::Start],
+            queued_inputs: alloc::vec![QueuedInput::Start],
             events: VecDeque::new(),
             now: Time::ZERO,
             write_deadline: None,
@@ -213,7 +213,10 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     /// lose, repeat and reorder messages, but not alter them.
     #[inline]
     pub fn receive(&mut self, from: NodeId, message: impl Into<Bytes>) {
-        hot_vec::push(&mut self.inputs, QueuedInput::Message(from, message.into()));
+        hot_vec::push(
+            &mut self.queued_inputs,
+            QueuedInput::Message(from, message.into()),
+        );
     }
 
     /// Queues a request of Paxos or of a commit protocol for the next step.
@@ -227,12 +230,12 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
 
     #[inline]
     fn enqueue(&mut self, request: P::Request) {
-        hot_vec::push(&mut self.inputs, QueuedInput::Request(request));
+        hot_vec::push(&mut self.queued_inputs, QueuedInput::Request(request));
     }
 
     /// Reports a lost connection to `peer`. Optional: it only saves waiting for a timeout.
     pub fn report_unreachable(&mut self, peer: NodeId) {
-        self.inputs.push(QueuedInput::Unreachable(peer));
+        self.queued_inputs.push(QueuedInput::Unreachable(peer));
     }
 
     /// Takes the oldest event: a [`LogEvent`] of a replicated log, or else the `Event` of the
@@ -249,7 +252,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     #[inline]
     #[must_use]
     pub fn deadline(&self) -> Option<Duration> {
-        if !self.inputs.is_empty() {
+        if !self.queued_inputs.is_empty() {
             return Some(self.now.since(Time::ZERO));
         }
         let reclaim_deadline = self.reclaim_target.map(|_| self.now + RECLAIM_INTERVAL);

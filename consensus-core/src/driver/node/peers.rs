@@ -85,7 +85,7 @@ impl Peers {
         }
     }
 
-    fn find_or_insert_peer(&mut self, id: NodeId) -> usize {
+    fn peer_position_or_insert(&mut self, id: NodeId) -> usize {
         let existing_position = self.peers.iter().position(|peer| peer.id == id);
         existing_position.unwrap_or_else(|| {
             self.peers.push(Peer {
@@ -117,7 +117,7 @@ impl Peers {
 
     #[cold]
     fn encode_header(&mut self, to: NodeId) {
-        let position = self.find_or_insert_peer(to);
+        let position = self.peer_position_or_insert(to);
         let (peer, out) = (&mut self.peers[position], &mut self.buffer);
         out.push(HEADER_VERSION);
         (self.node, self.disk.id()).put(out);
@@ -164,7 +164,7 @@ impl Peers {
                 .into());
             }
         }
-        let (sender, disk): (NodeId, DiskId) = Field::take(input)?;
+        let (sender, sender_disk): (NodeId, DiskId) = Field::take(input)?;
         let standing = match input.byte(error_context)? {
             0 => Standing::Initial,
             1 => Standing::Joining,
@@ -177,30 +177,35 @@ impl Peers {
                 .into());
             }
         };
-        let settings: Vec<(String, String)> = Field::take(input)?;
+        let sender_settings: Vec<(String, String)> = Field::take(input)?;
         let (receiver, receiver_disk): (NodeId, Option<DiskId>) = Field::take(input)?;
         if sender != from || receiver != self.node || sender == receiver {
             return Err(DropReason::Misrouted);
         }
-        let settings = BTreeMap::from_iter(settings);
+        let sender_settings = BTreeMap::from_iter(sender_settings);
         for (name, value) in &self.settings {
-            if let Some((name, _)) = conflicting_setting(name, value, &settings) {
+            if let Some((name, _)) = conflicting_setting(name, value, &sender_settings) {
                 return Err(DropReason::SettingDiffers(name.into()));
             }
         }
 
-        let (position, claim) = (self.find_or_insert_peer(from), Claim::new(disk, standing));
+        let (position, claim) = (
+            self.peer_position_or_insert(from),
+            Claim::new(sender_disk, standing),
+        );
         let peer = &mut self.peers[position];
         if !peer.admits(&claim, rosters(protocol).as_deref(), metadata) {
             return Err(DropReason::SenderReplaced);
         }
         // Messages are reordered, and a late one must not weaken the evidence against older disks.
-        let is_stronger =
-            |old: &Claim| old.disk == disk && old.standing.listed_at() > standing.listed_at();
-        if !peer.claim.as_ref().is_some_and(is_stronger) {
+        let is_stronger_claim = |known_claim: &Claim| {
+            known_claim.disk == sender_disk
+                && known_claim.standing.listed_at() > standing.listed_at()
+        };
+        if !peer.claim.as_ref().is_some_and(is_stronger_claim) {
             peer.claim = Some(claim.clone());
         }
-        peer.admitted_disk = Some(disk);
+        peer.admitted_disk = Some(sender_disk);
         peer.outgoing_header.clear();
         peer.incoming_header.clear();
         // Checked last, or two nodes that each know the other's old disk would never recover.

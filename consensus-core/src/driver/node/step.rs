@@ -43,8 +43,8 @@ impl<P: NodeProtocol, F: FnMut(NodeId, &[u8])> Outlet<P::Message, P::Event>
         event.deliver(self.log, self.events);
     }
 
-    fn release(&mut self, before: Lsn) {
-        *self.release_before = Some(before).max(*self.release_before);
+    fn release(&mut self, before_lsn: Lsn) {
+        *self.release_before = Some(before_lsn).max(*self.release_before);
     }
 }
 
@@ -52,15 +52,15 @@ impl<P: NodeProtocol, F: FnMut(NodeId, &[u8])> Outlet<P::Message, P::Event>
 /// justify a dependency in every protocol crate.
 #[inline]
 fn draw_delay(rng_state: &mut u64, range: RangeInclusive<Duration>) -> Duration {
-    let (shortest, longest) = range.into_inner();
-    if longest <= shortest {
-        return shortest;
+    let (min_delay, max_delay) = range.into_inner();
+    if max_delay <= min_delay {
+        return min_delay;
     }
     *rng_state = rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let bits = (*rng_state ^ (*rng_state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    let span_nanos = (longest - shortest).as_nanos().min(u64::MAX.into());
-    shortest + Duration::from_nanos(((span_nanos * u128::from(bits)) >> 64) as u64)
+    let random_bits = (*rng_state ^ (*rng_state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let random_bits = (random_bits ^ (random_bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    let span_nanos = (max_delay - min_delay).as_nanos().min(u64::MAX.into());
+    min_delay + Duration::from_nanos(((span_nanos * u128::from(random_bits)) >> 64) as u64)
 }
 
 impl<P: NodeProtocol, S: Store> Node<P, S> {
@@ -88,12 +88,12 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         }
         // Stays set after an error or a panic.
         (self.now, self.is_stopped) = (now, true);
-        let mut inputs = mem::take(&mut self.inputs);
+        let mut queued_inputs = mem::take(&mut self.queued_inputs);
         let mut has_new_peer = false;
-        hot_vec::drain_each(&mut inputs, |input| {
+        hot_vec::drain_each(&mut queued_inputs, |input| {
             self.handle_queued(input, &mut has_new_peer)
         });
-        self.inputs = inputs;
+        self.queued_inputs = queued_inputs;
         if self.timers.next().is_some_and(|deadline| deadline <= now) {
             // The inputs may have reset or cancelled the expired timers.
             self.update_timers();
@@ -212,13 +212,13 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     /// Reports a snapshot to the protocol, and stores it if the protocol adopts it. The protocol
     /// may assume that it is already durable, because it shares a block with the protocol's record.
     #[cold]
-    fn offer_snapshot(&mut self, id: SnapshotId, state: Bytes, report: Request) {
-        let Some(request) = P::Event::log_request(report) else {
+    fn offer_snapshot(&mut self, id: SnapshotId, state: Bytes, snapshot_report: Request) {
+        let Some(request) = P::Event::log_request(snapshot_report) else {
             return;
         };
-        let previous_snapshot = self.protocol.snapshot();
+        let previous_snapshot_id = self.protocol.snapshot();
         self.handle(Input::Request(request));
-        if self.protocol.snapshot() != previous_snapshot {
+        if self.protocol.snapshot() != previous_snapshot_id {
             self.journal.push_snapshot(id, &state);
             self.log.add_snapshot(id, state);
             self.reclaim_target = self.journal.begin_compaction();
@@ -236,7 +236,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             let Some(state) = self.log.snapshot(id) else {
                 // The protocol then asks to send its newest snapshot instead.
                 let failure_request = P::Event::log_request(Request::SnapshotFailed { peer, id });
-                self.inputs
+                self.queued_inputs
                     .extend(failure_request.map(QueuedInput::Request));
                 continue;
             };
@@ -251,13 +251,13 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     #[cold]
     fn reclaim(&mut self) {
         let target = self.reclaim_target.take();
-        let Some(before) = target.or_else(|| self.journal.begin_compaction()) else {
+        let Some(before_lsn) = target.or_else(|| self.journal.begin_compaction()) else {
             return;
         };
-        self.handle(Input::Reclaim(before));
+        self.handle(Input::Reclaim(before_lsn));
         // A replicated log releases in one call. Other protocols rewrite a few records per call.
         if P::CONTRACT != Contract::ReplicatedLog && self.stepper.effects.release_before.is_none() {
-            self.reclaim_target = Some(before);
+            self.reclaim_target = Some(before_lsn);
         }
     }
 
@@ -293,7 +293,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             self.journal.write_block()?;
             (durable_lsn, self.write_deadline) = (Some(self.journal.last_lsn()), None);
         }
-        release_before.map_or(Ok(()), |before| self.journal.release(before))
+        release_before.map_or(Ok(()), |before_lsn| self.journal.release(before_lsn))
     }
 
     #[inline]
@@ -309,9 +309,10 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         hot_vec::drain_each(
             &mut self.stepper.effects.timers,
             |(timer, delay)| match delay {
-                Some(range) => self
-                    .timers
-                    .set(timer, self.now + draw_delay(&mut self.rng_state, range)),
+                Some(delay_range) => self.timers.set(
+                    timer,
+                    self.now + draw_delay(&mut self.rng_state, delay_range),
+                ),
                 None => self.timers.cancel(timer),
             },
         );

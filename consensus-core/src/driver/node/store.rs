@@ -30,12 +30,12 @@ pub trait Store {
     /// The node stops. After an error or a crash, the block must be either complete or absent.
     fn append(&mut self, block_number: u64, block: &[u8]) -> Result<(), StoreError>;
 
-    /// Deletes the blocks whose numbers are below `before`, which never includes the newest. This
+    /// Deletes the blocks whose numbers are below `before_block`, which never includes the newest. This
     /// need be neither atomic nor durable.
     ///
     /// # Errors
     /// The node stops.
-    fn release(&mut self, before: u64) -> Result<(), StoreError>;
+    fn release(&mut self, before_block: u64) -> Result<(), StoreError>;
 }
 
 /// A [`Store`] for tests and examples whose nodes share one process. It outlives its node through
@@ -80,10 +80,10 @@ impl Store for MemoryStore {
         Ok(())
     }
 
-    fn release(&mut self, before: u64) -> Result<(), StoreError> {
+    fn release(&mut self, before_block: u64) -> Result<(), StoreError> {
         let released_count = self
             .blocks
-            .partition_point(|(block_number, _)| *block_number < before);
+            .partition_point(|(block_number, _)| *block_number < before_block);
         self.blocks.drain(..released_count);
         Ok(())
     }

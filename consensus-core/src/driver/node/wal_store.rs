@@ -17,7 +17,7 @@ use std::{
 };
 
 /// The node checks its own identity. This one keeps stores and servers' data directories apart.
-const OWNER: Identity = Identity {
+const STORE_IDENTITY: Identity = Identity {
     cluster: ClusterId(u128::from_be_bytes(*b"node::WalStore/1")),
     node: NodeId(1),
 };
@@ -49,8 +49,8 @@ impl Completion for CompletionSender {
         let _ = self.0.send(Err(failure.into()));
     }
 
-    fn full(&self, full: bool) {
-        if full {
+    fn full(&self, is_full: bool) {
+        if is_full {
             let error = std::io::Error::from(std::io::ErrorKind::StorageFull);
             let _ = self.0.send(Err(error.into()));
         }
@@ -63,7 +63,7 @@ impl WalStore {
     /// # Errors
     /// A [`wal::FormatError`] or a [`wal::OpenError`].
     pub fn create(dir: impl AsRef<Path>) -> Result<Self, StoreError> {
-        wal::format(dir.as_ref(), OWNER)?;
+        wal::format(dir.as_ref(), STORE_IDENTITY)?;
         Self::open(dir)
     }
 
@@ -78,12 +78,19 @@ impl WalStore {
             segment_bytes: 4 << 20,
             ..wal::Options::default()
         };
-        let (files, reporter) = (platform::files(), CompletionSender(completion_tx));
-        let (opened, _) = Wal::open_within(files, dir.as_ref(), OWNER, options, reporter, 1 << 20)?;
+        let (file_system, completion_sender) = (platform::files(), CompletionSender(completion_tx));
+        let (opened_wal, _) = Wal::open_within(
+            file_system,
+            dir.as_ref(),
+            STORE_IDENTITY,
+            options,
+            completion_sender,
+            1 << 20,
+        )?;
         Ok(Self {
-            id: opened.disk,
-            durable_lsn: opened.durable(GROUP),
-            wal: opened.wal,
+            id: opened_wal.disk,
+            durable_lsn: opened_wal.durable(GROUP),
+            wal: opened_wal.wal,
             completion_rx,
             has_failed: false,
         })
@@ -131,8 +138,8 @@ impl Store for WalStore {
         Ok(())
     }
 
-    fn release(&mut self, before: u64) -> Result<(), StoreError> {
-        self.wal.release(GROUP, Lsn(before));
+    fn release(&mut self, before_block: u64) -> Result<(), StoreError> {
+        self.wal.release(GROUP, Lsn(before_block));
         Ok(())
     }
 }

@@ -3,7 +3,7 @@ use crate::{Epoch, log::Tail};
 use alloc::{format, string::ToString};
 
 /// A log with a memory limit, and the WAL that holds its records.
-struct Log {
+struct LogWithWal {
     tail: Tail,
     wal: Vec<Run>,
 }
@@ -12,7 +12,7 @@ fn payload(index: Index, epoch: Epoch) -> Vec<u8> {
     format!("{index}@{epoch}{}", "x".repeat(index.0 as usize % 90)).into_bytes()
 }
 
-impl Log {
+impl LogWithWal {
     fn new(bytes_max: usize) -> Self {
         let mut tail = Tail::default();
         tail.eviction().set_bytes_max(bytes_max);
@@ -39,11 +39,11 @@ impl Log {
     }
 
     fn serve_read_back(&mut self) -> Result<(), MissingEntry> {
-        let mut read = self.tail.eviction().wanted().expect("a read is wanted");
-        for lsn in read.records().start().0..=read.records().end().0 {
-            read.add(&self.wal[lsn as usize - 1]);
+        let mut read_back = self.tail.eviction().wanted().expect("a read is wanted");
+        for lsn in read_back.records().start().0..=read_back.records().end().0 {
+            read_back.add(&self.wal[lsn as usize - 1]);
         }
-        self.tail.eviction().load(&read)
+        self.tail.eviction().load(&read_back)
     }
 
     /// Delivers the whole log, checks every entry, and returns the largest portion in bytes.
@@ -77,7 +77,7 @@ impl Log {
 
 #[test]
 fn a_long_log_stays_within_its_limit_and_is_delivered_in_portions() {
-    let mut log = Log::new(10_000);
+    let mut log = LogWithWal::new(10_000);
     for run_number in 1..=1_000 {
         log.append(1 + run_number / 300, 1);
         log.evict();
@@ -93,9 +93,9 @@ fn a_long_log_stays_within_its_limit_and_is_delivered_in_portions() {
 
 #[test]
 fn entries_that_are_not_durable_or_beyond_the_limit_index_stay() {
-    let mut log = Log::new(0);
+    let mut log = LogWithWal::new(0);
     log.append(1, 10);
-    let evicted_count = |log: &Log| log.tail.runs().filter(|run| run.is_evicted()).count();
+    let evicted_count = |log: &LogWithWal| log.tail.runs().filter(|run| run.is_evicted()).count();
     log.tail.evict(Index(30), Lsn(4));
     assert_eq!(evicted_count(&log), 4);
     log.tail.evict(Index(20), Lsn(10));
@@ -104,13 +104,13 @@ fn entries_that_are_not_durable_or_beyond_the_limit_index_stay() {
 
 #[test]
 fn truncation_and_compaction_may_cut_a_placeholder_anywhere() {
-    for last_kept in 0..=60 {
-        for base in (0..=last_kept).step_by(7) {
-            let mut log = Log::new(2_000);
+    for last_kept_index in 0..=60 {
+        for compacted_index in (0..=last_kept_index).step_by(7) {
+            let mut log = LogWithWal::new(2_000);
             log.append(1, 20);
             log.evict();
-            log.tail.compact(Index(base));
-            log.tail.truncate(Index(last_kept));
+            log.tail.compact(Index(compacted_index));
+            log.tail.truncate(Index(last_kept_index));
             log.append(2, 20);
             log.evict();
             log.replay();
@@ -122,7 +122,7 @@ fn truncation_and_compaction_may_cut_a_placeholder_anywhere() {
 
 #[test]
 fn an_entry_of_another_epoch_is_not_taken_for_the_evicted_one() {
-    let (mut log, mut other_log) = (Log::new(0), Log::new(0));
+    let (mut log, mut other_log) = (LogWithWal::new(0), LogWithWal::new(0));
     log.append(2, 1);
     log.evict();
     other_log.append(1, 1);
@@ -142,11 +142,11 @@ fn an_entry_of_another_epoch_is_not_taken_for_the_evicted_one() {
 
 #[test]
 fn a_paused_application_gets_no_entries_even_if_they_were_read_for_a_follower() {
-    let mut log = Log::new(0);
+    let mut log = LogWithWal::new(0);
     log.append(1, 1);
     log.evict();
     log.tail.eviction().pause_delivery(true);
-    let deliver = |log: &mut Log| log.tail.deliver(Index(1), Index(3), drop);
+    let deliver = |log: &mut LogWithWal| log.tail.deliver(Index(1), Index(3), drop);
     assert_eq!(deliver(&mut log), Index::ZERO);
     assert!(log.tail.eviction().wanted().is_none());
     assert_eq!(log.tail.read(Index(1), usize::MAX), None);

@@ -38,7 +38,7 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// The pool of one runtime. Its dispatcher task is aborted when the last reference is dropped.
 pub(in crate::runtime) struct Pool {
-    queue: Arc<Queue>,
+    queue: Arc<JobQueue>,
     dispatcher: AbortHandle,
     /// The number of live [`InFlightGuard`]s.
     jobs_in_flight: AtomicUsize,
@@ -55,7 +55,7 @@ impl Drop for InFlightGuard<'_> {
 }
 
 #[derive(Default)]
-struct Queue {
+struct JobQueue {
     jobs: Mutex<VecDeque<Job>>,
     /// Notified when a job is pushed onto an empty queue.
     became_nonempty: Notify,
@@ -73,7 +73,7 @@ impl Pool {
         if let Some(pool) = runtime_pools.find_map(|(_, pool)| pool.upgrade()) {
             return pool;
         }
-        let queue = Arc::<Queue>::default();
+        let queue = Arc::<JobQueue>::default();
         let dispatcher = tokio::spawn(dispatch(Arc::clone(&queue))).abort_handle();
         let pool = Arc::new(Self {
             queue,
@@ -95,9 +95,9 @@ impl Pool {
         }
         let mut jobs = lock(&self.queue.jobs);
         jobs.push_back(Box::new(job));
-        let is_first = jobs.len() == 1;
+        let was_queue_empty = jobs.len() == 1;
         drop(jobs);
-        if is_first {
+        if was_queue_empty {
             self.queue.became_nonempty.notify_one();
         }
         guard
@@ -110,7 +110,7 @@ impl Drop for Pool {
     }
 }
 
-impl Queue {
+impl JobQueue {
     fn len(&self) -> usize {
         lock(&self.jobs).len()
     }
@@ -121,7 +121,7 @@ impl Queue {
 }
 
 /// Starts worker threads while jobs are waiting.
-async fn dispatch(queue: Arc<Queue>) {
+async fn dispatch(queue: Arc<JobQueue>) {
     loop {
         queue.became_nonempty.notified().await;
         // Let the other ready tasks submit their jobs first.
@@ -156,7 +156,7 @@ struct Worker {
 }
 
 impl Worker {
-    fn start(queue: &Arc<Queue>) -> Self {
+    fn start(queue: &Arc<JobQueue>) -> Self {
         let (started_tx, started_rx) = oneshot::channel();
         let queue = Arc::clone(queue);
         let thread = spawn_blocking(move || {
@@ -194,34 +194,34 @@ mod tests {
     async fn jobs_that_are_ready_together_share_one_thread_and_keep_their_order() {
         let (pool, (done_tx, mut done_rx)) = (Pool::current(), mpsc::unbounded_channel());
         let _first_guard = pool.submit(|| ());
-        for job in 0..100 {
+        for job_number in 0..100 {
             let done_tx = done_tx.clone();
             let _ = pool.submit(move || {
                 done_tx
-                    .send((job, thread::current().id()))
+                    .send((job_number, thread::current().id()))
                     .expect("awaited")
             });
         }
-        let mut threads = Vec::new();
-        for expected_job in 0..100 {
-            let (job, thread) = done_rx.recv().await.expect("runs");
-            assert_eq!(job, expected_job);
-            threads.push(thread);
+        let mut thread_ids = Vec::new();
+        for expected_job_number in 0..100 {
+            let (job_number, thread_id) = done_rx.recv().await.expect("runs");
+            assert_eq!(job_number, expected_job_number);
+            thread_ids.push(thread_id);
         }
-        threads.dedup();
-        assert_eq!(threads.len(), 1);
+        thread_ids.dedup();
+        assert_eq!(thread_ids.len(), 1);
     }
 
     #[expect(clippy::await_holding_lock, reason = "the jobs must block meanwhile")]
     #[tokio::test]
     async fn jobs_that_hang_or_panic_do_not_block_later_jobs() {
-        let (pool, blocker) = (Pool::current(), Arc::new(RwLock::new(())));
-        let write_guard = blocker.write().expect("new");
+        let (pool, blocking_lock) = (Pool::current(), Arc::new(RwLock::new(())));
+        let write_guard = blocking_lock.write().expect("new");
         let _first_guard = pool.submit(|| ());
         let _ = pool.submit(|| panic!("as the test wants"));
         for _ in 0..40 {
-            let blocker = Arc::clone(&blocker);
-            let _ = pool.submit(move || drop(blocker.read()));
+            let blocking_lock = Arc::clone(&blocking_lock);
+            let _ = pool.submit(move || drop(blocking_lock.read()));
         }
         for _ in 0..2 {
             let (done_tx, done_rx) = oneshot::channel();

@@ -28,9 +28,9 @@ const BACKLOG_BYTES_PER_EVENT: u64 = 4 << 10;
 
 /// Whether a service is so far behind that its node must apply backpressure. Unhandled events stay
 /// in memory, and a few large commands use as much as many small ones, so bytes are limited too.
-const fn is_behind(event_count: usize, bytes: u64, events_limit: usize) -> bool {
+const fn is_behind(event_count: usize, backlog_bytes: u64, events_limit: usize) -> bool {
     event_count > events_limit
-        || bytes > (events_limit as u64).saturating_mul(BACKLOG_BYTES_PER_EVENT)
+        || backlog_bytes > (events_limit as u64).saturating_mul(BACKLOG_BYTES_PER_EVENT)
 }
 
 /// A service with a backlog yields to the tasks that it has woken, but at most this often, because
@@ -64,8 +64,8 @@ pub(in crate::runtime) struct ServiceChannel<A: Algorithm> {
     /// Whether a batch is waiting for a thread. This lasts long only if hung services occupy all
     /// threads.
     lacks_thread: AtomicBool,
-    stopping: AtomicBool,
-    /// Notified when `stopping` is set.
+    is_stopping: AtomicBool,
+    /// Notified when `is_stopping` is set.
     stop_signal: Notify,
     /// The error with which the service stopped on its own, if known.
     pub(in crate::runtime) failure: Mutex<Option<NodeError>>,
@@ -80,9 +80,9 @@ struct EventQueue<A: Algorithm> {
     /// When the oldest urgent event was queued.
     first_urgent_at: Option<Time>,
     /// The bytes of log written between the previously taken events and the last of these.
-    bytes: u64,
+    queued_log_bytes: u64,
     /// The total bytes of log written when events were last queued.
-    log_bytes: u64,
+    total_log_bytes: u64,
 }
 
 impl<A: Algorithm> ServiceChannel<A> {
@@ -94,8 +94,8 @@ impl<A: Algorithm> ServiceChannel<A> {
             events: Mutex::new(EventQueue {
                 events: Vec::new(),
                 first_urgent_at: None,
-                bytes: 0,
-                log_bytes: 0,
+                queued_log_bytes: 0,
+                total_log_bytes: 0,
             }),
             needs_wakeup: AtomicBool::new(false),
             requests: Mutex::new(Vec::new()),
@@ -105,7 +105,7 @@ impl<A: Algorithm> ServiceChannel<A> {
             open_calls: AtomicUsize::new(0),
             batch_started_ns: AtomicU64::new(0),
             lacks_thread: AtomicBool::new(false),
-            stopping: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
             stop_signal: Notify::new(),
             failure: Mutex::new(None),
             has_ended: AtomicBool::new(false),
@@ -115,11 +115,11 @@ impl<A: Algorithm> ServiceChannel<A> {
     }
 
     /// For the pump: queues events for the service, and wakes it unless all of them can wait.
-    /// `log_bytes` is the total that the node has written so far.
+    /// `total_log_bytes` is the total that the node has written so far.
     pub(in crate::runtime) fn queue_events(
         &self,
         now: Time,
-        log_bytes: u64,
+        total_log_bytes: u64,
         new_events: &mut Vec<A::Event>,
         events_limit: usize,
     ) {
@@ -130,9 +130,10 @@ impl<A: Algorithm> ServiceChannel<A> {
         self.pending_events.fetch_add(new_events.len(), SeqCst);
         {
             let mut queue = lock(&self.events);
-            let new_bytes = log_bytes - mem::replace(&mut queue.log_bytes, log_bytes);
+            let new_bytes =
+                total_log_bytes - mem::replace(&mut queue.total_log_bytes, total_log_bytes);
             self.pending_bytes.fetch_add(new_bytes, SeqCst);
-            queue.bytes += new_bytes;
+            queue.queued_log_bytes += new_bytes;
             if is_urgent {
                 queue.first_urgent_at.get_or_insert(now);
             }
@@ -149,12 +150,17 @@ impl<A: Algorithm> ServiceChannel<A> {
 
     /// For the pump: whether the service must catch up before the node accepts more input.
     pub(in crate::runtime) fn is_behind(&self, events_limit: usize) -> bool {
-        let (events, bytes) = (&self.pending_events, &self.pending_bytes);
-        self.exceeds_limits(events.load(SeqCst), bytes.load(SeqCst), events_limit)
+        let (pending_event_count, pending_bytes) = (&self.pending_events, &self.pending_bytes);
+        self.exceeds_limits(
+            pending_event_count.load(SeqCst),
+            pending_bytes.load(SeqCst),
+            events_limit,
+        )
     }
 
-    fn exceeds_limits(&self, event_count: usize, bytes: u64, events_limit: usize) -> bool {
-        is_behind(event_count, bytes, events_limit) || bytes > self.bytes_max.load(SeqCst)
+    fn exceeds_limits(&self, event_count: usize, backlog_bytes: u64, events_limit: usize) -> bool {
+        is_behind(event_count, backlog_bytes, events_limit)
+            || backlog_bytes > self.bytes_max.load(SeqCst)
     }
 
     /// For the pump: limits the bytes of log that may be queued.
@@ -190,7 +196,7 @@ impl<A: Algorithm> ServiceChannel<A> {
 
     /// For the pump: tells the service to stop.
     pub(in crate::runtime) fn stop(&self) {
-        self.stopping.store(true, SeqCst);
+        self.is_stopping.store(true, SeqCst);
         self.service_wakeups.notify();
         self.stop_signal.notify_one();
     }
@@ -201,15 +207,18 @@ impl<A: Algorithm> ServiceChannel<A> {
         let mut queue = lock(&self.events);
         self.needs_wakeup.store(false, SeqCst);
         mem::swap(&mut queue.events, events);
-        (queue.first_urgent_at.take(), mem::take(&mut queue.bytes))
+        (
+            queue.first_urgent_at.take(),
+            mem::take(&mut queue.queued_log_bytes),
+        )
     }
 
-    /// For the service: reports that `event_count` events, corresponding to `bytes` of log, have been
+    /// For the service: reports that `event_count` events, corresponding to `handled_bytes` of log, have been
     /// handled.
-    fn mark_handled(&self, event_count: usize, bytes: u64, events_limit: usize) {
-        let events_before = self.pending_events.fetch_sub(event_count, SeqCst);
-        let bytes_before = self.pending_bytes.fetch_sub(bytes, SeqCst);
-        if self.exceeds_limits(events_before, bytes_before, events_limit) {
+    fn mark_handled(&self, event_count: usize, handled_bytes: u64, events_limit: usize) {
+        let event_count_before = self.pending_events.fetch_sub(event_count, SeqCst);
+        let bytes_before = self.pending_bytes.fetch_sub(handled_bytes, SeqCst);
+        if self.exceeds_limits(event_count_before, bytes_before, events_limit) {
             // The pump may have stopped reading because this queue was too long.
             self.pump_wakeups.notify();
         }
@@ -239,7 +248,7 @@ pub(in crate::runtime) async fn run<A: Algorithm>(
     let mut events = Vec::new();
     let mut next_yield_at = Time::default();
     loop {
-        if channel.stopping.load(SeqCst) {
+        if channel.is_stopping.load(SeqCst) {
             return;
         }
         let did_work = run_batch(&mut runner, &channel, &mut events, events_limit);
@@ -248,8 +257,8 @@ pub(in crate::runtime) async fn run<A: Algorithm>(
             return;
         }
         if did_work {
-            let has_more = channel.pending_events.load(SeqCst) > 0;
-            let now = has_more.then(|| runner.clock.now());
+            let has_pending_events = channel.pending_events.load(SeqCst) > 0;
+            let now = has_pending_events.then(|| runner.clock.now());
             match now.filter(|now| *now >= next_yield_at) {
                 Some(now) => {
                     next_yield_at = now + YIELD_INTERVAL;
@@ -260,7 +269,7 @@ pub(in crate::runtime) async fn run<A: Algorithm>(
             continue;
         }
         channel.service_wakeups.prepare_wait();
-        if channel.stopping.load(SeqCst)
+        if channel.is_stopping.load(SeqCst)
             || run_batch(&mut runner, &channel, &mut events, events_limit)
         {
             channel.service_wakeups.cancel_wait();
@@ -306,12 +315,12 @@ pub(in crate::runtime) async fn run_on_blocking_threads<A: Algorithm>(
     let mut consecutive_short_batches = 0_u8;
     loop {
         channel.service_wakeups.prepare_wait();
-        if channel.stopping.load(SeqCst) {
+        if channel.is_stopping.load(SeqCst) {
             return;
         }
         let next_wake = runner.next_wake();
-        let is_due = next_wake.is_some_and(|deadline| deadline <= runner.clock.now());
-        if channel.needs_wakeup.load(SeqCst) || is_due || runner.take_calls() {
+        let is_wake_due = next_wake.is_some_and(|deadline| deadline <= runner.clock.now());
+        if channel.needs_wakeup.load(SeqCst) || is_wake_due || runner.take_calls() {
             channel.service_wakeups.cancel_wait();
             let pool = pool
                 .as_deref()
@@ -367,8 +376,9 @@ where
         let Some(runner) = lock(&runner_slot).take() else {
             return;
         };
-        let work = AssertUnwindSafe(|| run_batches(runner, &job_channel, events_limit, is_pooled));
-        let _ = result_tx.send(catch_unwind(work));
+        let run_all_batches =
+            AssertUnwindSafe(|| run_batches(runner, &job_channel, events_limit, is_pooled));
+        let _ = result_tx.send(catch_unwind(run_all_batches));
     };
     let _in_flight_guard = match pool {
         Some(pool) => Some(pool.submit(job)),
@@ -402,7 +412,7 @@ fn run_batches<A: Algorithm>(
 ) -> (ServiceRunner<A>, Duration) {
     channel.lacks_thread.store(false, SeqCst);
     let (started_at, mut events) = (runner.clock.now(), Vec::new());
-    while !channel.stopping.load(SeqCst) && runner.failure.is_none() {
+    while !channel.is_stopping.load(SeqCst) && runner.failure.is_none() {
         if !run_batch(&mut runner, channel, &mut events, events_limit) || is_pooled {
             channel.batch_started_ns.store(0, SeqCst);
             break;
@@ -445,14 +455,14 @@ fn run_batch<A: Algorithm>(
     // node. Report progress after each event, so that the pump resumes reading as soon as there is
     // space.
     let bytes_per_event = batch_bytes / event_count.max(1) as u64;
-    let started_count = Cell::new(0_usize);
+    let started_event_count = Cell::new(0_usize);
     runner.handle_events(now, events, || {
         if bytes_per_event > BACKLOG_BYTES_PER_EVENT
-            && started_count.replace(started_count.get() + 1) > 0
+            && started_event_count.replace(started_event_count.get() + 1) > 0
         {
             channel.mark_handled(1, bytes_per_event, events_limit);
         }
-        channel.stopping.load(SeqCst)
+        channel.is_stopping.load(SeqCst)
     });
     if runner.failure.is_some() {
         // The state may contain a partially applied command. No client may read it, and no snapshot
@@ -473,9 +483,13 @@ fn run_batch<A: Algorithm>(
             .add_duration(runner.clock.now().since(first_urgent_at));
     }
     if event_count > 0 {
-        let reported_count = started_count.get().saturating_sub(1);
-        let bytes_left = batch_bytes - bytes_per_event * reported_count as u64;
-        channel.mark_handled(event_count - reported_count, bytes_left, events_limit);
+        let reported_event_count = started_event_count.get().saturating_sub(1);
+        let unreported_bytes = batch_bytes - bytes_per_event * reported_event_count as u64;
+        channel.mark_handled(
+            event_count - reported_event_count,
+            unreported_bytes,
+            events_limit,
+        );
     }
     true
 }

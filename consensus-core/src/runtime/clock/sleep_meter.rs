@@ -35,9 +35,9 @@ impl SleepMeter {
             // taken for sleep. A follower whose clock jumped ahead would break its lease promise.
             let awake_time = sample.awake_after.saturating_sub(last_sample.awake_before);
             let elapsed = sample.continuous.saturating_sub(last_sample.continuous);
-            let gap = elapsed.saturating_sub(awake_time);
-            if gap > SLEEP_DURATION_MIN {
-                self.total_sleep += gap;
+            let unaccounted_time = elapsed.saturating_sub(awake_time);
+            if unaccounted_time > SLEEP_DURATION_MIN {
+                self.total_sleep += unaccounted_time;
             }
         }
         self.total_sleep
@@ -48,11 +48,11 @@ impl SleepMeter {
 mod tests {
     use super::*;
 
-    fn sample(awake_before: u64, continuous: u64, awake_after: u64) -> Sample {
+    fn sample(awake_before_ms: u64, continuous_ms: u64, awake_after_ms: u64) -> Sample {
         Sample {
-            awake_before: Duration::from_millis(awake_before),
-            continuous: Duration::from_millis(continuous),
-            awake_after: Duration::from_millis(awake_after),
+            awake_before: Duration::from_millis(awake_before_ms),
+            continuous: Duration::from_millis(continuous_ms),
+            awake_after: Duration::from_millis(awake_after_ms),
         }
     }
 
