@@ -48,17 +48,17 @@ fn command() -> impl Strategy<Value = Bytes> {
     let valid_operations = prop_oneof![
         text().prop_map(|key| Operation::Get { key }),
         (text(), text()).prop_map(|(key, value)| Operation::Put { key, value }),
-        (text(), edge_case_number(), text()).prop_map(|(key, expected, value)| {
+        (text(), edge_case_number(), text()).prop_map(|(key, expected_version, value)| {
             Operation::CompareAndSet {
                 key,
-                expected: Version(expected),
+                expected: Version(expected_version),
                 value,
             }
         }),
         Just(Operation::WhoLeads {}),
     ];
-    let noise = vec(any::<u8>(), 0..30).prop_map(Bytes::from);
-    prop_oneof![3 => valid_operations.prop_map(|operation| encode(&operation)), 1 => noise]
+    let random_bytes = vec(any::<u8>(), 0..30).prop_map(Bytes::from);
+    prop_oneof![3 => valid_operations.prop_map(|operation| encode(&operation)), 1 => random_bytes]
 }
 
 /// The initial balance of every account.
@@ -80,9 +80,9 @@ proptest! {
             store.apply(Index(index), command);
             store.read(Index(index), command);
         }
-        let mut restored = KeyValue::default();
-        restored.restore(store.snapshot()).expect("just written");
-        prop_assert_eq!(restored, store);
+        let mut restored_store = KeyValue::default();
+        restored_store.restore(store.snapshot()).expect("just written");
+        prop_assert_eq!(restored_store, store);
     }
 
     #[test]

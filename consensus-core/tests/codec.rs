@@ -28,10 +28,10 @@ fn operation() -> impl Strategy<Value = kv::Operation> {
     prop_oneof![
         payload().prop_map(|key| kv::Operation::Get { key }),
         (payload(), payload()).prop_map(|(key, value)| kv::Operation::Put { key, value }),
-        (payload(), version(), payload()).prop_map(|(key, expected, value)| {
+        (payload(), version(), payload()).prop_map(|(key, expected_version, value)| {
             kv::Operation::CompareAndSet {
                 key,
-                expected,
+                expected: expected_version,
                 value,
             }
         }),
@@ -82,11 +82,11 @@ fn kind() -> impl Strategy<Value = EntryKind> {
 fn run() -> impl Strategy<Value = Run> {
     let commands = proptest::collection::vec(payload(), 1..8);
     (commands, 1..u64::MAX / 2, epoch(), epoch(), kind()).prop_map(
-        |(commands, first, epoch, previous_epoch, kind)| {
+        |(commands, first_index, epoch, previous_epoch, kind)| {
             let mut batch = Commands::default();
             commands.iter().for_each(|command| batch.push(command));
             batch.place(Place {
-                first: Index(first),
+                first: Index(first_index),
                 epoch,
                 previous: previous_epoch,
                 kind,
@@ -151,7 +151,7 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn operations_and_outcomes_come_back_whole_or_not_at_all(
+    fn operations_and_outcomes_round_trip_and_reject_truncation(
         operation in operation(), outcome in outcome(),
     ) {
         check_wire_codec(&operation);
@@ -159,7 +159,7 @@ proptest! {
     }
 
     #[test]
-    fn fields_come_back_whole_or_not_at_all(
+    fn fields_round_trip_and_reject_truncation(
         numbers: (u16, u32, u64, u128), ballot in ballot(), key in payload(), text: String,
     ) {
         let (value_u16, value_u32, value_u64, value_u128) = numbers;
@@ -175,10 +175,10 @@ proptest! {
     }
 
     #[test]
-    fn runs_come_back_whole_or_not_at_all_also_when_cut(run in run(), skipped_count in 0..8u64, count in 1..8u64) {
+    fn runs_and_their_parts_round_trip_and_reject_truncation(run in run(), skipped_count in 0..8u64, kept_count in 1..8u64) {
         check_field_codec(&run);
-        let first = Index(run.first().0 + skipped_count);
-        if let Some(part) = run.cut(first..Index(first.0 + count)) {
+        let first_index = Index(run.first().0 + skipped_count);
+        if let Some(part) = run.cut(first_index..Index(first_index.0 + kept_count)) {
             check_field_codec(&part);
             let expected_commands: Vec<_> = run.iter().skip(skipped_count as usize).take(part.count()).collect();
             prop_assert_eq!(part.iter().collect::<Vec<_>>(), expected_commands);
@@ -248,14 +248,14 @@ proptest! {
 fn tail_and_list_agree(steps: &[(u8, u64, u64)]) -> Result<(), TestCaseError> {
     let mut tail = Tail::default();
     let mut model_entries: Vec<(u64, Vec<u8>)> = Vec::new();
-    let (mut base, mut term) = (0u64, 1);
-    for (i, (action, amount, extra)) in steps.iter().enumerate() {
-        let last = base + model_entries.len() as u64;
+    let (mut base_index, mut term) = (0u64, 1);
+    for (i, (action, entry_count, term_increment)) in steps.iter().enumerate() {
+        let last_index = base_index + model_entries.len() as u64;
         match action {
             0 | 1 => {
-                term += extra;
+                term += term_increment;
                 let mut commands = Commands::default();
-                for j in 0..*amount {
+                for j in 0..*entry_count {
                     let command = format!("{i}.{j}").into_bytes();
                     commands.push(&command);
                     model_entries.push((term, command));
@@ -263,39 +263,44 @@ fn tail_and_list_agree(steps: &[(u8, u64, u64)]) -> Result<(), TestCaseError> {
                 tail.append(commands.place(tail.next_place(Epoch::of_term(term))));
             }
             2 => {
-                let last_kept = last.saturating_sub(*amount).max(base);
-                tail.truncate(Index(last_kept));
-                model_entries.truncate((last_kept - base) as usize);
+                let last_kept_index = last_index.saturating_sub(*entry_count).max(base_index);
+                tail.truncate(Index(last_kept_index));
+                model_entries.truncate((last_kept_index - base_index) as usize);
             }
             _ => {
-                let compact_through = (base + amount).min(last);
+                let compact_through = (base_index + entry_count).min(last_index);
                 tail.compact(Index(compact_through));
-                model_entries.drain(..(compact_through - base) as usize);
-                base = compact_through;
+                model_entries.drain(..(compact_through - base_index) as usize);
+                base_index = compact_through;
             }
         }
-        let last = base + model_entries.len() as u64;
-        prop_assert_eq!((tail.base(), tail.last()), (Index(base), Index(last)));
+        let last_index = base_index + model_entries.len() as u64;
+        prop_assert_eq!(
+            (tail.base(), tail.last()),
+            (Index(base_index), Index(last_index))
+        );
         prop_assert_eq!(
             tail.bytes(),
             model_entries.iter().map(|(_, c)| c.len()).sum::<usize>()
         );
         for (offset, (term, _)) in model_entries.iter().enumerate() {
-            let index = Index(base + 1 + offset as u64);
+            let index = Index(base_index + 1 + offset as u64);
             prop_assert_eq!(tail.epoch(index), Some(Epoch::of_term(*term)));
         }
-        let first_visited = base + 1 + extra.min(&(model_entries.len() as u64));
+        // The same random number also selects the entry at which the visit starts.
+        let skip_count = term_increment;
+        let first_visited_index = base_index + 1 + skip_count.min(&(model_entries.len() as u64));
         let mut visited_commands = Vec::new();
-        tail.each(Index(first_visited), Index(last), |run| {
+        tail.each(Index(first_visited_index), Index(last_index), |run| {
             visited_commands.extend(run.iter().map(<[u8]>::to_vec));
         });
-        let expected = model_entries
+        let expected_entries = model_entries
             .iter()
-            .skip((first_visited - base - 1) as usize);
+            .skip((first_visited_index - base_index - 1) as usize);
         prop_assert!(
             visited_commands
                 .iter()
-                .eq(expected.map(|(_, command)| command))
+                .eq(expected_entries.map(|(_, command)| command))
         );
     }
     Ok(())
@@ -313,10 +318,10 @@ fn an_excessive_count_is_rejected_before_allocation() {
     assert!(decode_field::<Vec<Bytes>>(count_bytes.clone().into()).is_err());
     assert!(decode_field::<Bytes>(count_bytes.clone().into()).is_err());
     for head_len in 1..=head_bytes.len() + 4 {
-        let mut forged = head_bytes.clone();
-        forged.resize(head_len, 0);
-        forged.extend_from_slice(&count_bytes);
-        assert!(decode_field::<Run>(forged.into()).is_err());
+        let mut forged_bytes = head_bytes.clone();
+        forged_bytes.resize(head_len, 0);
+        forged_bytes.extend_from_slice(&count_bytes);
+        assert!(decode_field::<Run>(forged_bytes.into()).is_err());
     }
 }
 

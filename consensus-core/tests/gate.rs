@@ -60,8 +60,8 @@ impl Outlet<Number, u64> for GateOutput {
     fn event(&mut self, event: u64) {
         self.events.push(event);
     }
-    fn release(&mut self, before: Lsn) {
-        self.releases.push(before);
+    fn release(&mut self, before_lsn: Lsn) {
+        self.releases.push(before_lsn);
     }
 }
 
@@ -116,8 +116,8 @@ struct ModelGate {
 }
 
 impl ModelGate {
-    fn run_batch(&mut self, actions: &[(Action, u64)], base: Lsn) -> GateOutput {
-        let mut released = GateOutput::default();
+    fn run_batch(&mut self, actions: &[(Action, u64)], base_lsn: Lsn) -> GateOutput {
+        let mut output = GateOutput::default();
         let mut release_before = None;
         for (action, _) in actions {
             match action {
@@ -132,35 +132,37 @@ impl ModelGate {
         for (action, item_id) in actions {
             match action {
                 Action::Send => self.messages.push((self.forced_lsn, *item_id)),
-                Action::SendEarly => released.early_messages.push(*item_id),
+                Action::SendEarly => output.early_messages.push(*item_id),
                 Action::Emit => self.events.push((self.forced_lsn, *item_id)),
                 Action::EmitEarly => self.events.push((0, *item_id)),
-                Action::Release => release_before = release_before.max(Some(Lsn(base.0 + item_id))),
+                Action::Release => {
+                    release_before = release_before.max(Some(Lsn(base_lsn.0 + item_id)))
+                }
                 _ => {}
             }
         }
         self.releases
-            .extend(release_before.map(|before| (self.last_lsn, before)));
-        self.release_ready(&mut released);
-        released
+            .extend(release_before.map(|before_lsn| (self.last_lsn, before_lsn)));
+        self.release_ready(&mut output);
+        output
     }
 
     /// Delivers the items of each kind, up to the first that must still wait.
-    fn release_ready(&mut self, released: &mut GateOutput) {
+    fn release_ready(&mut self, output: &mut GateOutput) {
         fn drain_ready<T: Copy>(
-            waiting: &mut Vec<(u64, T)>,
+            waiting_items: &mut Vec<(u64, T)>,
             durable_lsn: u64,
-            released: &mut Vec<T>,
+            released_items: &mut Vec<T>,
         ) {
-            let ready = waiting
+            let ready_items = waiting_items
                 .iter()
                 .take_while(|(required_lsn, _)| *required_lsn <= durable_lsn);
-            let count = ready.count();
-            released.extend(waiting.drain(..count).map(|(_, item)| item));
+            let ready_count = ready_items.count();
+            released_items.extend(waiting_items.drain(..ready_count).map(|(_, item)| item));
         }
-        drain_ready(&mut self.messages, self.durable_lsn, &mut released.messages);
-        drain_ready(&mut self.events, self.durable_lsn, &mut released.events);
-        drain_ready(&mut self.releases, self.durable_lsn, &mut released.releases);
+        drain_ready(&mut self.messages, self.durable_lsn, &mut output.messages);
+        drain_ready(&mut self.events, self.durable_lsn, &mut output.events);
+        drain_ready(&mut self.releases, self.durable_lsn, &mut output.releases);
     }
 
     fn is_waiting(&self) -> bool {
@@ -168,24 +170,24 @@ impl ModelGate {
     }
 }
 
-/// A gate with its effects, which started after `base`.
+/// A gate with its effects, which started after `base_lsn`.
 struct RealGate {
-    base: Lsn,
+    base_lsn: Lsn,
     effects: Effects<NullProtocol>,
     gate: Gate,
 }
 
 impl RealGate {
-    fn new(base: Lsn) -> Self {
+    fn new(base_lsn: Lsn) -> Self {
         Self {
-            base,
-            effects: Effects::new(base),
-            gate: Gate::new(base),
+            base_lsn,
+            effects: Effects::new(base_lsn),
+            gate: Gate::new(base_lsn),
         }
     }
 
     fn run_batch(&mut self, actions: &[(Action, u64)]) -> GateOutput {
-        let mut released = GateOutput::default();
+        let mut output = GateOutput::default();
         let to = NodeId(1);
         let mut record_count = 0;
         for (action, item_id) in actions.iter().copied() {
@@ -204,26 +206,25 @@ impl RealGate {
                 Action::SendEarly => self.effects.send_early(to, message, Early::Campaign),
                 Action::Emit => self.effects.emit(item_id),
                 Action::EmitEarly => self.effects.emit_early(item_id, Early::QuorumHolds),
-                Action::Release => self.effects.release(Lsn(self.base.0 + item_id)),
+                Action::Release => self.effects.release(Lsn(self.base_lsn.0 + item_id)),
             }
         }
-        self.gate.admit(&mut self.effects, &mut released);
+        self.gate.admit(&mut self.effects, &mut output);
         let (last_lsn, _, persisted_records) = self.effects.take_records();
         assert_eq!(persisted_records.count(), record_count);
         assert_eq!(last_lsn, self.effects.last());
-        released
+        output
     }
 
     fn open(&mut self, durable_lsn: u64) -> GateOutput {
-        let mut released = GateOutput::default();
-        let durable_lsn = Lsn(self.base.0 + durable_lsn);
-        self.gate
-            .open(durable_lsn, &mut self.effects, &mut released);
+        let mut output = GateOutput::default();
+        let durable_lsn = Lsn(self.base_lsn.0 + durable_lsn);
+        self.gate.open(durable_lsn, &mut self.effects, &mut output);
         assert_eq!(
             (self.gate.durable(), self.effects.durable()),
             (durable_lsn, durable_lsn)
         );
-        released
+        output
     }
 
     fn fingerprint(&self) -> u64 {
@@ -259,26 +260,26 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn everything_leaves_exactly_when_the_rule_says(batches in batches()) {
+    fn gate_releases_output_exactly_when_the_model_does(batches in batches()) {
         let mut model = ModelGate::default();
-        let mut real = RealGate::new(Lsn::ZERO);
+        let mut real_gate = RealGate::new(Lsn::ZERO);
         for (actions, synced_eighths) in number_actions(&batches) {
-            prop_assert_eq!(real.run_batch(&actions), model.run_batch(&actions, Lsn::ZERO), "{:?}", actions);
-            prop_assert_eq!(real.gate.is_waiting(), model.is_waiting());
+            prop_assert_eq!(real_gate.run_batch(&actions), model.run_batch(&actions, Lsn::ZERO), "{:?}", actions);
+            prop_assert_eq!(real_gate.gate.is_waiting(), model.is_waiting());
             if let Some(eighths) = synced_eighths {
                 model.durable_lsn += (model.last_lsn - model.durable_lsn) * eighths / 8;
                 let mut expected_output = GateOutput::default();
                 model.release_ready(&mut expected_output);
-                prop_assert_eq!(real.open(model.durable_lsn), expected_output, "open {}", model.durable_lsn);
-                prop_assert_eq!(real.gate.is_waiting(), model.is_waiting());
+                prop_assert_eq!(real_gate.open(model.durable_lsn), expected_output, "open {}", model.durable_lsn);
+                prop_assert_eq!(real_gate.gate.is_waiting(), model.is_waiting());
             }
         }
-        let released = real.open(model.last_lsn);
+        let output = real_gate.open(model.last_lsn);
         model.durable_lsn = model.last_lsn;
         let mut expected = GateOutput::default();
         model.release_ready(&mut expected);
-        prop_assert_eq!(released, expected);
-        prop_assert!(!real.gate.is_waiting(), "nothing waits for a disk that has everything");
+        prop_assert_eq!(output, expected);
+        prop_assert!(!real_gate.gate.is_waiting(), "nothing waits for a disk that has everything");
     }
 
     /// Model checking and replays depend on this: only the distance to the last durable record counts.
@@ -306,59 +307,57 @@ proptest! {
 
 #[test]
 fn a_message_queued_before_a_record_of_its_batch_still_waits_for_it() {
-    let mut real = RealGate::new(Lsn::ZERO);
-    let released = real.run_batch(&[(Action::Send, 1), (Action::Emit, 2), (Action::Persist, 3)]);
-    assert_eq!(released, GateOutput::default());
-    let released = real.open(1);
-    assert_eq!((released.messages, released.events), (vec![1], vec![2]));
+    let mut real_gate = RealGate::new(Lsn::ZERO);
+    let output = real_gate.run_batch(&[(Action::Send, 1), (Action::Emit, 2), (Action::Persist, 3)]);
+    assert_eq!(output, GateOutput::default());
+    let output = real_gate.open(1);
+    assert_eq!((output.messages, output.events), (vec![1], vec![2]));
 }
 
 #[test]
 fn a_lazy_record_holds_back_a_release_and_nothing_else() {
-    let mut real = RealGate::new(Lsn::ZERO);
-    let released = real.run_batch(&[
+    let mut real_gate = RealGate::new(Lsn::ZERO);
+    let output = real_gate.run_batch(&[
         (Action::PersistLazily, 1),
         (Action::Send, 2),
         (Action::Release, 1),
     ]);
-    assert_eq!((released.messages, released.releases), (vec![2], vec![]));
-    assert_eq!(real.open(1).releases, [Lsn(1)]);
+    assert_eq!((output.messages, output.releases), (vec![2], vec![]));
+    assert_eq!(real_gate.open(1).releases, [Lsn(1)]);
 }
 
 #[test]
 fn the_disk_is_told_whether_a_write_is_forced() {
     let mut effects = Effects::<NullProtocol>::new(Lsn(4));
     effects.persist_lazily(Number::Is { id: 1 });
-    let (last_lsn, forced, _) = effects.take_records();
-    assert_eq!((last_lsn, forced), (Lsn(5), false));
+    let (last_lsn, is_forced, _) = effects.take_records();
+    assert_eq!((last_lsn, is_forced), (Lsn(5), false));
     effects.persist(Number::Is { id: 2 });
-    let (last_lsn, forced, records) = effects.take_records();
-    assert_eq!((last_lsn, forced, records.count()), (Lsn(6), true, 1));
+    let (last_lsn, is_forced, records) = effects.take_records();
+    assert_eq!((last_lsn, is_forced, records.count()), (Lsn(6), true, 1));
     // Nothing new, but the forced one is still not on disk.
     assert!(effects.take_records().1);
-    let mut released = GateOutput::default();
-    Gate::new(Lsn(4)).open(Lsn(6), &mut effects, &mut released);
+    let mut output = GateOutput::default();
+    Gate::new(Lsn(4)).open(Lsn(6), &mut effects, &mut output);
     assert!(!effects.take_records().1);
 }
 
 #[test]
 fn authority_on_disk_may_overtake_later_writes() {
-    let mut real = RealGate::new(Lsn::ZERO);
-    real.run_batch(&[(Action::Persist, 1)]);
-    real.open(1);
-    let term_lsn = real.effects.durable();
-    real.effects.persist(Number::Is { id: 2 });
+    let mut real_gate = RealGate::new(Lsn::ZERO);
+    real_gate.run_batch(&[(Action::Persist, 1)]);
+    real_gate.open(1);
+    let term_lsn = real_gate.effects.durable();
+    real_gate.effects.persist(Number::Is { id: 2 });
     let (to, message) = (NodeId(1), Number::Is { id: 3 });
-    real.effects
+    real_gate
+        .effects
         .send_early(to, message, Early::Authority(term_lsn));
-    real.effects.emit_early(4, Early::Authority(term_lsn));
+    real_gate.effects.emit_early(4, Early::Authority(term_lsn));
     // Bypass `run_batch`, which expects only the records that it wrote itself.
-    let mut released = GateOutput::default();
-    real.gate.admit(&mut real.effects, &mut released);
-    assert_eq!(
-        (released.early_messages, released.events),
-        (vec![3], vec![4])
-    );
+    let mut output = GateOutput::default();
+    real_gate.gate.admit(&mut real_gate.effects, &mut output);
+    assert_eq!((output.early_messages, output.events), (vec![3], vec![4]));
 }
 
 #[test]
@@ -380,23 +379,23 @@ fn an_event_under_authority_not_on_disk_panics() {
 #[test]
 #[should_panic(expected = "the disk went back from 3 to 2")]
 fn a_decreasing_durable_lsn_panics() {
-    let mut real = RealGate::new(Lsn::ZERO);
-    real.run_batch(&[
+    let mut real_gate = RealGate::new(Lsn::ZERO);
+    real_gate.run_batch(&[
         (Action::Persist, 1),
         (Action::Persist, 2),
         (Action::Persist, 3),
     ]);
-    real.open(3);
-    real.open(2);
+    real_gate.open(3);
+    real_gate.open(2);
 }
 
 #[test]
 fn timers_are_returned_in_call_order() {
     let mut effects = Effects::<NullProtocol>::new(Lsn::ZERO);
-    let second = std::time::Duration::from_secs(1);
-    effects.set_timer((), second..=second);
+    let one_second = std::time::Duration::from_secs(1);
+    effects.set_timer((), one_second..=one_second);
     effects.cancel_timer(());
     let timers: Vec<_> = effects.take_timers().collect();
-    assert_eq!(timers, [((), Some(second..=second)), ((), None)]);
+    assert_eq!(timers, [((), Some(one_second..=one_second)), ((), None)]);
     assert_eq!(effects.take_timers().count(), 0);
 }

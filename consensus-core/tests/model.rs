@@ -49,8 +49,8 @@ codec! { Record version 1 { 1 since 1 Control => Begin {}, 2 since 1 Control => 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Election {
     config: Config,
-    vote: Option<NodeId>,
-    votes: Tally,
+    voted_for: Option<NodeId>,
+    voters: Tally,
     response_count: usize,
 }
 
@@ -84,7 +84,7 @@ impl Protocol for Election {
         records: impl IntoIterator<Item = (Lsn, Record)>,
     ) -> Result<Self, RecoverError> {
         let mut records = records.into_iter().peekable();
-        let mut vote = None;
+        let mut voted_for = None;
         while let Some((lsn, record)) = records.next() {
             match record {
                 Record::Begin {} if records.peek().is_none() => {
@@ -94,13 +94,13 @@ impl Protocol for Election {
                     });
                 }
                 Record::Begin {} => {}
-                Record::Voted { candidate } => vote = Some(candidate),
+                Record::Voted { candidate } => voted_for = Some(candidate),
             }
         }
         Ok(Self {
             config,
-            vote,
-            votes: Tally::EMPTY,
+            voted_for,
+            voters: Tally::EMPTY,
             response_count: 0,
         })
     }
@@ -114,13 +114,13 @@ impl Protocol for Election {
                     .for_each(|node| effects.send(node, Message::Ask {}));
                 effects.set_timer((), Duration::ZERO..=Duration::ZERO);
             }
-            Input::Reclaim(before) => {
-                if let Some(candidate) = self.vote
+            Input::Reclaim(before_lsn) => {
+                if let Some(candidate) = self.voted_for
                     && self.config.fault != Fault::ReleasesEarly
                 {
                     effects.persist_lazily(Record::Voted { candidate });
                 }
-                effects.release(before);
+                effects.release(before_lsn);
             }
             Input::Receive {
                 from,
@@ -133,13 +133,13 @@ impl Protocol for Election {
                 from,
                 message: Message::Vote {},
             } => {
-                let is_new = self.votes.add(&self.config.members, from);
+                let is_new = self.voters.add(&self.config.members, from);
                 assert!(is_new || self.config.fault != Fault::Panics, "asked once");
                 let vote_count = if self.config.fault == Fault::CountsTwice {
                     self.response_count += 1;
                     self.response_count
                 } else {
-                    self.votes.count()
+                    self.voters.count()
                 };
                 if vote_count == majority(self.config.members.count()) {
                     effects.emit(Elected);
@@ -156,8 +156,8 @@ impl Protocol for Election {
 
 impl Election {
     fn on_ask(&mut self, candidate: NodeId, effects: &mut Effects<Self>) {
-        if self.vote.is_none() {
-            self.vote = Some(candidate);
+        if self.voted_for.is_none() {
+            self.voted_for = Some(candidate);
             match self.config.fault {
                 Fault::Volatile => {}
                 Fault::Torn => {
@@ -169,7 +169,7 @@ impl Election {
                 }
             }
         }
-        if self.vote == Some(candidate) {
+        if self.voted_for == Some(candidate) {
             if self.config.fault == Fault::SendsEarly {
                 effects.send_early(candidate, Message::Vote {}, Early::Campaign);
                 return;
@@ -186,7 +186,7 @@ impl Election {
 /// There is one winner, and every node's disk holds one vote.
 #[derive(Clone, Default)]
 struct OneWinner {
-    votes: BTreeMap<NodeId, NodeId>,
+    candidate_by_voter: BTreeMap<NodeId, NodeId>,
     winner: Option<NodeId>,
 }
 
@@ -199,7 +199,7 @@ impl Invariants<Election> for OneWinner {
 
     fn durable(&mut self, node: NodeId, record: &Record) -> Result<(), Violation> {
         if let Record::Voted { candidate } = record
-            && *self.votes.entry(node).or_insert(*candidate) != *candidate
+            && *self.candidate_by_voter.entry(node).or_insert(*candidate) != *candidate
         {
             return Err(Violation {
                 property: "one vote a node",
@@ -368,11 +368,11 @@ fn a_vote_counted_twice_is_found_only_if_messages_repeat() {
         ..ONE_CRASH
     };
     assert!(explore(Fault::CountsTwice, bounds).exhausted);
-    let with_duplicates = Bounds {
+    let bounds_with_duplicates = Bounds {
         repeats: 1,
         ..bounds
     };
-    assert_bug_found(Fault::CountsTwice, with_duplicates, "one winner");
+    assert_bug_found(Fault::CountsTwice, bounds_with_duplicates, "one winner");
 }
 
 #[test]

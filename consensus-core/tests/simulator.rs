@@ -54,8 +54,8 @@ impl Protocol for OneNode {
         records: impl IntoIterator<Item = (Lsn, Record)>,
     ) -> Result<Self, RecoverError> {
         let mut log = Tail::after(Index::ZERO, Epoch::ZERO);
-        for (_, Record::Entries { run }) in records {
-            log.append(run);
+        for (_, Record::Entries { run: entries }) in records {
+            log.append(entries);
         }
         Ok(Self {
             node,
@@ -85,16 +85,18 @@ impl Protocol for OneNode {
                 });
             }
             Input::Request(Request::Propose { token, commands }) => {
-                let run = commands.place(self.log.next_place(EPOCH));
+                let entries = commands.place(self.log.next_place(EPOCH));
                 if let Some(token) = token {
                     effects.emit(Event::Appended {
                         token,
-                        first: run.first(),
+                        first: entries.first(),
                         epoch: EPOCH,
                     });
                 }
-                effects.persist(Record::Entries { run: run.clone() });
-                self.log.append(run);
+                effects.persist(Record::Entries {
+                    run: entries.clone(),
+                });
+                self.log.append(entries);
             }
             Input::Request(Request::Read { token }) => effects.emit(Event::ReadReady {
                 token,
@@ -107,9 +109,10 @@ impl Protocol for OneNode {
     fn flush(&mut self, _: Time, effects: &mut Effects<Self>) {
         let last_index = self.log.last();
         if last_index > self.commit_index {
-            self.log.each(self.commit_index.next(), last_index, |run| {
-                effects.emit(Event::Committed(run.clone()));
-            });
+            self.log
+                .each(self.commit_index.next(), last_index, |entries| {
+                    effects.emit(Event::Committed(entries.clone()));
+                });
             self.commit_index = last_index;
         }
     }
@@ -137,12 +140,12 @@ struct FaultyService {
 }
 
 impl FaultyService {
-    /// Drops some of the responses after the first `keep_count`.
-    fn drop_responses(&mut self, keep_count: usize, out: &mut Outbox<OneNode>) {
+    /// Drops some of the responses after the first `earlier_response_count`.
+    fn drop_responses(&mut self, earlier_response_count: usize, out: &mut Outbox<OneNode>) {
         if self.bug != Some(Bug::LosesResponses) {
             return;
         }
-        for response in out.answers.split_off(keep_count) {
+        for response in out.answers.split_off(earlier_response_count) {
             self.response_count += 1;
             if !self.response_count.is_multiple_of(10) {
                 out.answers.push(response);
@@ -162,15 +165,15 @@ impl Service<OneNode> for FaultyService {
         if self.bug == Some(Bug::ForgetsCalls) && call.sequence > Sequence(0) {
             call.sequence = Sequence(self.call_counter);
         }
-        let keep_count = out.answers.len();
+        let earlier_response_count = out.answers.len();
         self.service.call(now, call, out);
-        self.drop_responses(keep_count, out);
+        self.drop_responses(earlier_response_count, out);
     }
 
     fn event(&mut self, now: Time, event: Event, out: &mut Outbox<OneNode>) {
-        let keep_count = out.answers.len();
+        let earlier_response_count = out.answers.len();
         self.service.event(now, event, out);
-        self.drop_responses(keep_count, out);
+        self.drop_responses(earlier_response_count, out);
     }
 }
 
@@ -227,7 +230,7 @@ impl Algorithm for OneNode {
     }
 }
 
-fn single_node() -> Settings {
+fn single_node_settings() -> Settings {
     Settings {
         nodes: Some(1),
         ..Settings::default()
@@ -237,14 +240,14 @@ fn single_node() -> Settings {
 /// The property by which the first of 100 seeds finds the bug.
 fn violated_property(bug: Bug) -> &'static str {
     let plant_bug = |options: &mut Option<Bug>| *options = Some(bug);
-    let violation = first_violation::<OneNode>(0..100, &single_node(), &plant_bug);
+    let violation = first_violation::<OneNode>(0..100, &single_node_settings(), &plant_bug);
     println!("{bug:?}: {violation:?}");
     violation.expect("it survives 100 seeds").1
 }
 
 #[test]
 fn a_correct_service_passes() {
-    hold::<OneNode>(0..300, &single_node(), &|_| {});
+    hold::<OneNode>(0..300, &single_node_settings(), &|_| {});
 }
 
 /// A client whose response was lost retries its call, as sessions do on real nodes.

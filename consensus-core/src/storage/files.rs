@@ -61,13 +61,13 @@ impl Files<'_> {
         retry_interrupted(|| self.0.read_written(path, limit))
     }
 
-    pub(super) fn create(self, file: &Path) -> io::Result<Box<dyn LogFile>> {
-        let file = retry_interrupted(|| self.0.create(file))?;
+    pub(super) fn create(self, path: &Path) -> io::Result<Box<dyn LogFile>> {
+        let file = retry_interrupted(|| self.0.create(path))?;
         Ok(Box::new(RetryingFile(file)))
     }
 
-    pub(super) fn open(self, file: &Path) -> io::Result<Box<dyn LogFile>> {
-        let file = retry_interrupted(|| self.0.open(file))?;
+    pub(super) fn open(self, path: &Path) -> io::Result<Box<dyn LogFile>> {
+        let file = retry_interrupted(|| self.0.open(path))?;
         Ok(Box::new(RetryingFile(file)))
     }
 
@@ -84,16 +84,16 @@ impl Files<'_> {
     }
 
     /// Deletes a file, and returns it if its space is still to be freed.
-    pub(super) fn unlink(self, file: &Path) -> io::Result<Option<UnlinkedFile>> {
+    pub(super) fn unlink(self, path: &Path) -> io::Result<Option<UnlinkedFile>> {
         let mut open_file = None;
-        retry_removal(|| self.0.unlink(file).map(|file| open_file = file))?;
+        retry_removal(|| self.0.unlink(path).map(|file| open_file = file))?;
         let Some(unlinked) = open_file.and_then(UnlinkedFile::new) else {
             return Ok(None);
         };
         // Otherwise a power loss could bring the name back with a shorter length, which looks like
         // damage.
         if !NodeBug::EarlyShrink.is_planted() {
-            self.sync_parent(file, false).map_err(|(_, error)| error)?;
+            self.sync_parent(path, false).map_err(|(_, error)| error)?;
         }
         Ok(Some(unlinked))
     }
@@ -114,12 +114,16 @@ impl Files<'_> {
         })
     }
 
-    /// Makes the directory entry of `dir` durable. If `dir` already `existed`, its entry is old, so
+    /// Makes the directory entry of `dir` durable. If `dir_existed`, its entry is old, so
     /// a parent that is unreadable or cannot be synced, as in a read-only image, is not an error.
     ///
     /// # Errors
     /// Like [`sync_dir`](Self::sync_dir), with the path of the parent.
-    pub(super) fn sync_parent(self, dir: &Path, existed: bool) -> Result<(), (PathBuf, io::Error)> {
+    pub(super) fn sync_parent(
+        self,
+        dir: &Path,
+        dir_existed: bool,
+    ) -> Result<(), (PathBuf, io::Error)> {
         let Some(parent) = dir.parent() else {
             return Ok(());
         };
@@ -128,7 +132,7 @@ impl Files<'_> {
             false => parent,
         };
         self.sync_dir(parent).or_else(|error| match error.kind() {
-            ErrorKind::Unsupported | ErrorKind::PermissionDenied if existed => Ok(()),
+            ErrorKind::Unsupported | ErrorKind::PermissionDenied if dir_existed => Ok(()),
             _ => Err((parent.to_owned(), error)),
         })
     }

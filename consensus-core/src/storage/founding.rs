@@ -52,11 +52,13 @@ pub struct Founding {
     /// The protocol that uses this directory; `None` before the first start.
     pub protocol: Option<String>,
     /// The initial members of the group.
+    #[doc(alias = "initial_members")]
     pub founders: Founders,
     /// The known disk IDs of the initial members at bootstrap.
     pub disks: BTreeMap<NodeId, DiskId>,
     /// Records up to this LSN belong to replicas that were removed from this node. Zero if there
     /// were none.
+    #[doc(alias = "removed_through_lsn")]
     pub removed: Lsn,
 }
 
@@ -141,12 +143,12 @@ impl Founding {
     /// Fails with `Some(version)` for an unknown format version, and with `None` for malformed
     /// text.
     fn parse(text: &str) -> Result<Self, Option<u16>> {
-        let mut parsed = Self::default();
+        let mut bootstrap = Self::default();
         let parse_node = |word: &str| word.parse().map(NodeId).map_err(|_| None);
         for (line_index, line) in text.lines().enumerate() {
             // Take the rest of the line, because a protocol name may contain spaces.
             if let Some(name) = line.strip_prefix("protocol ").filter(|_| line_index > 0) {
-                parsed.protocol = Some(name.to_owned());
+                bootstrap.protocol = Some(name.to_owned());
                 continue;
             }
             let words: std::vec::Vec<_> = line.split(' ').collect();
@@ -155,22 +157,22 @@ impl Founding {
                     Ok(FORMAT_VERSION) => {}
                     version => return Err(version.ok()),
                 },
-                ["founders", "log"] => parsed.founders = Founders::InLog,
+                ["founders", "log"] => bootstrap.founders = Founders::InLog,
                 ["founders", ref nodes @ ..] => {
                     let nodes = nodes.iter().map(|word| parse_node(word));
-                    parsed.founders = Founders::Nodes(nodes.collect::<Result<_, _>>()?);
+                    bootstrap.founders = Founders::Nodes(nodes.collect::<Result<_, _>>()?);
                 }
                 ["removed", last_lsn] => {
-                    parsed.removed = last_lsn.parse().map(Lsn).map_err(|_| None)?
+                    bootstrap.removed = last_lsn.parse().map(Lsn).map_err(|_| None)?
                 }
                 ["disk", owner, disk] => {
                     let disk = u128::from_str_radix(disk, 16).map_err(|_| None)?;
-                    parsed.disks.insert(parse_node(owner)?, DiskId(disk));
+                    bootstrap.disks.insert(parse_node(owner)?, DiskId(disk));
                 }
                 _ => return Err(None),
             }
         }
-        Ok(parsed)
+        Ok(bootstrap)
     }
 
     /// Serializes the file.
@@ -220,8 +222,8 @@ impl Founding {
 /// Whether the file in `dir` is the same on every initial member. On a node with several groups it
 /// is not, because it may record a removed replica, which must not vote again.
 fn is_same_on_all_members(file_system: &dyn FileSystem, dir: &Path) -> bool {
-    let names = Files(file_system).list(dir).unwrap_or_default();
-    let has_file = |file_name: &str| names.iter().any(|name| name == file_name);
+    let file_names = Files(file_system).list(dir).unwrap_or_default();
+    let has_file = |file_name: &str| file_names.iter().any(|name| name == file_name);
     has_file("identity") && !has_file("groups")
 }
 
@@ -246,14 +248,14 @@ mod tests {
             Founders::InLog,
         ] {
             for protocol in [Some("paxos".to_owned()), Some("My Log".to_owned()), None] {
-                let written = Founding {
+                let bootstrap = Founding {
                     protocol,
                     founders: initial_members.clone(),
                     ..sample_bootstrap()
                 };
-                let text = written.serialize();
+                let text = bootstrap.serialize();
                 let (body, _) = text.rsplit_once("checksum").expect("it has one");
-                assert_eq!(Founding::parse(body), Ok(written));
+                assert_eq!(Founding::parse(body), Ok(bootstrap));
             }
         }
     }

@@ -62,15 +62,15 @@ mod tests {
 
     #[test]
     fn records_are_durable_when_append_returns() {
-        let observer = RecordingCompletion::default();
-        let mut disk = MemoryDisk::new(observer.clone());
+        let completion = RecordingCompletion::default();
+        let mut disk = MemoryDisk::new(completion.clone());
         let mut append = Append::new(GroupId(2), Lsn(5));
         disk.append(append.clone());
         append.push(|out| out.push(1));
         append.push(|_| {});
         disk.append(append);
         assert_eq!(
-            *observer.0.lock().expect("one thread"),
+            *completion.0.lock().expect("one thread"),
             [(GroupId(2), Lsn(6))]
         );
         assert_eq!(disk.backlog(), 0);

@@ -48,12 +48,12 @@ pub struct Append {
 }
 
 impl Append {
-    /// An empty batch whose first record will be `first`.
+    /// An empty batch whose first record will be `first_lsn`.
     #[must_use]
-    pub const fn new(group: GroupId, first: Lsn) -> Self {
+    pub const fn new(group: GroupId, first_lsn: Lsn) -> Self {
         Self {
             group,
-            first,
+            first: first_lsn,
             bytes: Vec::new(),
             ends: Vec::new(),
             forced: false,
@@ -62,11 +62,11 @@ impl Append {
 
     /// Like [`new`](Self::new), but clears and reuses `buffer`, such as one from [`Disk::buffer`].
     #[must_use]
-    pub fn in_buffer(group: GroupId, first: Lsn, mut buffer: Vec<u8>) -> Self {
+    pub fn in_buffer(group: GroupId, first_lsn: Lsn, mut buffer: Vec<u8>) -> Self {
         buffer.clear();
         Self {
             bytes: buffer,
-            ..Self::new(group, first)
+            ..Self::new(group, first_lsn)
         }
     }
 
@@ -167,6 +167,7 @@ pub trait Completion: Send + 'static {
     fn full(&self, full: bool);
     /// The obsolete `file` could not be deleted, for this `reason`. Deletion is retried. A further
     /// failure is reported only after all such files have been deleted.
+    #[doc(alias = "on_delete_failed")]
     fn undeleted(&self, file: &str, reason: &str) {
         let _ = (file, reason);
     }
@@ -204,19 +205,22 @@ pub trait Disk: Send + 'static {
         splices.copy_into(&mut append.bytes);
         self.append(append);
     }
-    /// Releases the records of `group` before `before`, which will not be read again.
-    fn release(&mut self, group: GroupId, before: Lsn);
+    /// Releases the records of `group` before `before_lsn`, which will not be read again.
+    fn release(&mut self, group: GroupId, before_lsn: Lsn);
     /// Queues records that atomically replace all earlier ones of their group: a crash leaves
     /// either the old or the new records. This frees old parts of the log when the group has no
     /// running replica to rewrite its state. Returns false and writes nothing if unsupported, which
     /// is the default.
+    #[doc(alias = "rewrite")]
     fn write_anew(&mut self, append: Append) -> bool {
         let _ = append;
         false
     }
     /// Bytes submitted but not yet durable. Above a limit, the driver stops reading from peers.
+    #[doc(alias = "backlog_bytes")]
     fn backlog(&self) -> usize;
     /// Whether records are persisted. If not, the driver skips encoding and submits empty records.
+    #[doc(alias = "is_persistent")]
     fn keeps(&self) -> bool {
         true
     }
@@ -226,6 +230,7 @@ pub trait Disk: Send + 'static {
         None
     }
     /// The free bytes of the file system, if known.
+    #[doc(alias = "free_bytes")]
     fn free(&self) -> Option<u64> {
         None
     }
@@ -237,11 +242,13 @@ pub trait Disk: Send + 'static {
     /// If the log is too long because of `group`, the LSN before which it should release its
     /// records. The driver passes [`Input::Reclaim`](crate::Input::Reclaim) with this LSN until it
     /// has.
+    #[doc(alias = "reclaim_before_lsn")]
     fn reclaim(&self, group: GroupId) -> Option<Lsn> {
         let _ = group;
         None
     }
     /// The number of syncs, if the disk counts them.
+    #[doc(alias = "sync_count")]
     fn syncs(&self) -> Option<u64> {
         None
     }

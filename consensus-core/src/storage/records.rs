@@ -10,13 +10,13 @@ pub trait RecordReader: Send + Sync + 'static {
     /// The oldest record of `group` that has not been released.
     fn first(&self, group: GroupId) -> Lsn;
 
-    /// Reads consecutive records of `group`, starting at `from` or at [`first`](Self::first),
+    /// Reads consecutive records of `group`, starting at `from_lsn` or at [`first`](Self::first),
     /// whichever is later. Returns at least one record if there is one, and about a MiB at most,
     /// because the caller waits.
     ///
     /// # Errors
     /// If the records cannot be read or are corrupt. The node stops.
-    fn read(&self, group: GroupId, from: Lsn) -> Result<Vec<Recovered>, DiskFailure>;
+    fn read(&self, group: GroupId, from_lsn: Lsn) -> Result<Vec<Recovered>, DiskFailure>;
 }
 
 /// The records from which a group is recovered: in memory if they are few, or else on disk.
@@ -56,14 +56,14 @@ impl fmt::Debug for GroupRecords {
 }
 
 impl GroupRecords {
-    /// The unreleased records of `group` up to `last`, all of which must be durable.
+    /// The unreleased records of `group` up to `last_lsn`, all of which must be durable.
     #[must_use]
-    pub fn on_disk(reader: Arc<dyn RecordReader>, group: GroupId, last: Lsn) -> Self {
+    pub fn on_disk(reader: Arc<dyn RecordReader>, group: GroupId, last_lsn: Lsn) -> Self {
         Self(Source::Disk {
             first: reader.first(group),
             reader,
             group,
-            last,
+            last: last_lsn,
         })
     }
 

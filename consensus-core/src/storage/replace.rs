@@ -105,17 +105,17 @@ mod tests {
         for link_name in ["data/file.new", "data/file"] {
             for destination in ["unrelated", "missing"] {
                 let dir = tempfile::tempdir()?;
-                let path = |name: &str| dir.path().join(name);
-                fs::create_dir(path("disk"))?;
-                symlink("disk", path("data"))?;
-                fs::write(path("unrelated"), "old")?;
-                symlink(path(destination), path(link_name))?;
+                let path_in_dir = |name: &str| dir.path().join(name);
+                fs::create_dir(path_in_dir("disk"))?;
+                symlink("disk", path_in_dir("data"))?;
+                fs::write(path_in_dir("unrelated"), "old")?;
+                symlink(path_in_dir(destination), path_in_dir(link_name))?;
 
-                let (temp_path, target) = (path("data/file.new"), path("data/file"));
+                let (temp_path, target) = (path_in_dir("data/file.new"), path_in_dir("data/file"));
                 replace_file(&RealFileSystem, &temp_path, &target, b"new")?;
-                assert_eq!(fs::read(path("disk/file"))?, b"new");
-                assert_eq!(fs::read(path("unrelated"))?, b"old");
-                assert!(!target.is_symlink() && !path("missing").exists());
+                assert_eq!(fs::read(path_in_dir("disk/file"))?, b"new");
+                assert_eq!(fs::read(path_in_dir("unrelated"))?, b"old");
+                assert!(!target.is_symlink() && !path_in_dir("missing").exists());
             }
         }
         Ok(())

@@ -103,6 +103,7 @@ impl Members {
 /// The members that have responded. A set rather than a counter, so that a duplicate response is
 /// not counted twice.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+#[doc(alias = "ResponderSet")]
 pub struct Tally(u64);
 
 impl Tally {
@@ -139,6 +140,7 @@ impl Tally {
     /// The number of members counted both here and in `other`, a tally over the same members.
     #[inline]
     #[must_use]
+    #[doc(alias = "intersection_count")]
     pub const fn common(self, other: Self) -> usize {
         (self.0 & other.0).count_ones() as usize
     }
@@ -170,6 +172,7 @@ pub const fn majority(member_count: usize) -> usize {
 /// assert!(Flexible::new(members, 2, 2).is_err());
 /// ```
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[doc(alias = "FlexibleQuorums")]
 pub struct Flexible {
     members: Members,
     phase1: usize,
@@ -259,6 +262,7 @@ impl Flexible {
 /// The voters of a replicated log: one set of members or, during a membership change, two sets that
 /// must both agree (joint consensus) [Ongaro14 §4.3].
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[doc(alias = "JointQuorums")]
 pub struct Joint {
     incoming: Members,
     outgoing: Option<Members>,
@@ -315,6 +319,7 @@ impl Joint {
 
     /// The highest value that a majority of each set has reached, such as a commit index.
     #[inline]
+    #[doc(alias = "quorum_value")]
     pub fn reached(&self, mut value_of: impl FnMut(NodeId) -> u64) -> u64 {
         let mut majority_value = |members: &Members| {
             let count = members.count();
@@ -352,16 +357,18 @@ mod tests {
     /// Any two quorums of opposite phases share a member, checked against every pair of sets.
     #[test]
     fn flexible_quorums_overlap_exactly_when_the_sizes_say_so() {
-        for n in 1..=5u16 {
-            for q1 in 1..=usize::from(n) {
-                for q2 in 1..=usize::from(n) {
-                    let sets =
-                        |q: usize| (0u32..1 << n).filter(move |s| s.count_ones() as usize == q);
-                    let overlap = sets(q1).all(|a| sets(q2).all(|b| a & b != 0));
+        for member_count in 1..=5u16 {
+            for phase1_size in 1..=usize::from(member_count) {
+                for phase2_size in 1..=usize::from(member_count) {
+                    let sets_of_size = |size: usize| {
+                        (0u32..1 << member_count).filter(move |s| s.count_ones() as usize == size)
+                    };
+                    let always_overlap = sets_of_size(phase1_size)
+                        .all(|a| sets_of_size(phase2_size).all(|b| a & b != 0));
                     assert_eq!(
-                        Flexible::new(members(n), q1, q2).is_ok(),
-                        overlap,
-                        "{n} {q1} {q2}"
+                        Flexible::new(members(member_count), phase1_size, phase2_size).is_ok(),
+                        always_overlap,
+                        "{member_count} {phase1_size} {phase2_size}"
                     );
                 }
             }
@@ -384,10 +391,10 @@ mod tests {
         for packed_values in 0..4u64.pow(4) {
             let value_of = |node: NodeId| packed_values / 4u64.pow(u32::from(node.0) - 1) % 4;
             let three_members = Members::new([NodeId(1), NodeId(2), NodeId(3)]).expect("distinct");
-            let pair = Members::new([NodeId(3), NodeId(4)]).expect("distinct");
+            let two_members = Members::new([NodeId(3), NodeId(4)]).expect("distinct");
             for voters in [
                 Joint::simple(three_members.clone()),
-                Joint::both(three_members.clone(), pair),
+                Joint::both(three_members.clone(), two_members),
             ] {
                 let expected = (0..4)
                     .rev()

@@ -23,15 +23,15 @@ extern "C" fn grow<T>(items: &mut Vec<T>) {
     items.reserve(1);
 }
 
-/// Drains `items` in order into `f`. The vectors are usually empty, and even an empty `drain` has a
+/// Drains `items` in order into `consume_item`. The vectors are usually empty, and even an empty `drain` has a
 /// cost.
 #[inline]
-pub(crate) fn drain_each<T>(items: &mut Vec<T>, mut f: impl FnMut(T)) {
+pub(crate) fn drain_each<T>(items: &mut Vec<T>, mut consume_item: impl FnMut(T)) {
     if items.len() <= 1 {
         if let Some(item) = items.pop() {
-            f(item);
+            consume_item(item);
         }
         return;
     }
-    items.drain(..).for_each(f);
+    items.drain(..).for_each(consume_item);
 }

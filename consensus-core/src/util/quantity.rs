@@ -26,7 +26,7 @@ struct QuantityKind {
     /// Each unit's spelling, and its size in the smallest unit.
     units: &'static [(&'static str, u64)],
     /// Whether a fraction of the smallest unit is dropped instead of rejected.
-    truncates: bool,
+    truncates_fraction: bool,
 }
 
 const DURATION: QuantityKind = QuantityKind {
@@ -44,7 +44,7 @@ const DURATION: QuantityKind = QuantityKind {
         ("h", 3_600_000_000_000),
     ],
     // Programs print computed delays with more digits than a nanosecond has.
-    truncates: true,
+    truncates_fraction: true,
 };
 
 const SIZE: QuantityKind = QuantityKind {
@@ -61,7 +61,7 @@ const SIZE: QuantityKind = QuantityKind {
         ("GB", 1_000_000_000),
         ("GiB", 1 << 30),
     ],
-    truncates: false,
+    truncates_fraction: false,
 };
 
 const COUNT: QuantityKind = QuantityKind {
@@ -74,7 +74,7 @@ const COUNT: QuantityKind = QuantityKind {
         ("M", 1_000_000),
         ("G", 1_000_000_000),
     ],
-    truncates: false,
+    truncates_fraction: false,
 };
 
 /// Parses a duration, such as `150ms`, `1.5s` or `2min`. The unit is required.
@@ -130,12 +130,12 @@ impl QuantityKind {
     /// Separates the number from the unit, with or without spaces between them.
     fn split<'a>(&self, text: &'a str) -> Result<(&'a str, &'a str), QuantityError> {
         let text = text.trim();
-        let end = text
+        let number_end = text
             .find(|character: char| {
                 !character.is_ascii_digit() && !matches!(character, '.' | '_' | ',')
             })
             .unwrap_or(text.len());
-        let (number, unit) = text.split_at(end);
+        let (number, unit) = text.split_at(number_end);
         if number.contains(',') {
             let (as_thousands, as_decimal) = (number.replace(',', ""), number.replace(',', "."));
             return Err(QuantityError(format!(
@@ -163,13 +163,13 @@ impl QuantityKind {
         };
         let digits = number.replace('_', "");
         let (integer, fraction) = digits.split_once('.').unwrap_or((&digits, ""));
-        let decimals = u32::try_from(fraction.len()).unwrap_or(u32::MAX);
+        let decimal_places = u32::try_from(fraction.len()).unwrap_or(u32::MAX);
         let value = format!("{integer}{fraction}").parse::<u128>().ok();
         let value = value
             .and_then(|value| value.checked_mul(u128::from(*factor)))
-            .zip(10_u128.checked_pow(decimals));
+            .zip(10_u128.checked_pow(decimal_places));
         match value {
-            Some((value, scale)) if self.truncates || value % scale == 0 => {
+            Some((value, scale)) if self.truncates_fraction || value % scale == 0 => {
                 u64::try_from(value / scale)
                     .map_err(|_| self.invalid_error(&format!("{number}{unit} is too large")))
             }

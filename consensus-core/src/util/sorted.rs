@@ -81,9 +81,10 @@ impl<K, V> SortedMap<K, V> {
         (!self.entries.is_empty()).then(|| self.entries.remove(0))
     }
 
-    /// Keeps only the entries for which `keep` returns `true`.
-    pub fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
-        self.entries.retain_mut(|(key, value)| keep(key, value));
+    /// Keeps only the entries for which `should_keep` returns `true`.
+    pub fn retain(&mut self, mut should_keep: impl FnMut(&K, &mut V) -> bool) {
+        self.entries
+            .retain_mut(|(key, value)| should_keep(key, value));
     }
 }
 
@@ -93,7 +94,7 @@ impl<K: Ord, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         self.entries
-            .binary_search_by(|(other, _)| other.borrow().cmp(key))
+            .binary_search_by(|(entry_key, _)| entry_key.borrow().cmp(key))
     }
 
     /// The value for `key`.
@@ -276,12 +277,12 @@ pub struct Entry<'a, K, V> {
 }
 
 impl<'a, K, V> Entry<'a, K, V> {
-    /// Returns the value, first inserting the result of `make` if the entry is vacant.
-    pub fn or_insert_with(self, make: impl FnOnce() -> V) -> &'a mut V {
+    /// Returns the value, first inserting the result of `create_value` if the entry is vacant.
+    pub fn or_insert_with(self, create_value: impl FnOnce() -> V) -> &'a mut V {
         let position = match self.position {
             Ok(position) => position,
             Err(position) => {
-                self.entries.insert(position, (self.key, make()));
+                self.entries.insert(position, (self.key, create_value()));
                 position
             }
         };
@@ -341,9 +342,9 @@ impl<K> SortedSet<K> {
         self.keys.pop_first().map(|(key, ())| key)
     }
 
-    /// Keeps only the elements for which `keep` returns `true`.
-    pub fn retain(&mut self, mut keep: impl FnMut(&K) -> bool) {
-        self.keys.retain(|key, ()| keep(key));
+    /// Keeps only the elements for which `should_keep` returns `true`.
+    pub fn retain(&mut self, mut should_keep: impl FnMut(&K) -> bool) {
+        self.keys.retain(|key, ()| should_keep(key));
     }
 }
 

@@ -55,30 +55,30 @@ pub fn read(bytes: &[u8]) -> Result<String, TextError> {
 /// If the bytes are not text.
 pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
     let text = match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => utf8(rest)?,
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
+        [0xef, 0xbb, 0xbf, rest @ ..] => decode_utf8(rest)?,
+        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
+        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes)?,
         // UTF-16 without a byte-order mark: every file read here starts with an ASCII character.
-        [1..=127, 0, _, ..] => utf16(bytes, u16::from_le_bytes)?,
-        [0, 1..=127, _, ..] => utf16(bytes, u16::from_be_bytes)?,
-        _ => utf8(bytes)?,
+        [1..=127, 0, _, ..] => decode_utf16(bytes, u16::from_le_bytes)?,
+        [0, 1..=127, _, ..] => decode_utf16(bytes, u16::from_be_bytes)?,
+        _ => decode_utf8(bytes)?,
     };
     if let Some(offset) = text.find('\0') {
         return Err(TextError::Binary {
             line: line_number(text.as_bytes(), offset),
         });
     }
-    let mut normalized = String::with_capacity(text.len());
+    let mut normalized_text = String::with_capacity(text.len());
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     for line in text.split_inclusive('\n') {
         let line_ending = if line.ends_with('\n') { "\n" } else { "" };
-        normalized.push_str(line.trim_end());
-        normalized.push_str(line_ending);
+        normalized_text.push_str(line.trim_end());
+        normalized_text.push_str(line_ending);
     }
-    Ok(normalized)
+    Ok(normalized_text)
 }
 
-fn utf8(bytes: &[u8]) -> Result<String, TextError> {
+fn decode_utf8(bytes: &[u8]) -> Result<String, TextError> {
     match core::str::from_utf8(bytes) {
         Ok(text) => Ok(text.into()),
         Err(error) => {
@@ -91,8 +91,8 @@ fn utf8(bytes: &[u8]) -> Result<String, TextError> {
     }
 }
 
-fn utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
+fn decode_utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
+    let (pairs, odd_byte) = bytes.as_chunks::<2>();
     let mut text = String::with_capacity(pairs.len());
     for character in char::decode_utf16(pairs.iter().copied().map(to_code_unit)) {
         let utf16_error = |_| TextError::Utf16 {
@@ -100,7 +100,7 @@ fn utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String, TextE
         };
         text.push(character.map_err(utf16_error)?);
     }
-    match rest {
+    match odd_byte {
         [] => Ok(text),
         _ => Err(TextError::Utf16 {
             line: line_number(text.as_bytes(), text.len()),
@@ -117,8 +117,9 @@ fn line_number(bytes: &[u8], offset: usize) -> usize {
 /// Replaces typographic quotes and spaces with their ASCII forms. Text between ASCII quotes on one
 /// line is the user's own and is left unchanged.
 #[must_use]
+#[doc(alias = "normalize_typography")]
 pub fn typed(text: &str) -> String {
-    let mut plain = String::with_capacity(text.len());
+    let mut plain_text = String::with_capacity(text.len());
     let mut open_quote = None;
     let mut characters = text.chars().peekable();
     while let Some(character) = characters.next() {
@@ -130,39 +131,40 @@ pub fn typed(text: &str) -> String {
         match (open_quote, quote) {
             _ if character == '\n' => {
                 open_quote = None;
-                plain.push('\n');
+                plain_text.push('\n');
             }
             // A string opened by an ASCII quote is closed only by the same character.
             (Some((opening_quote, true)), _) => {
-                plain.push(character);
+                plain_text.push(character);
                 if character == '\\' && opening_quote == '"' {
-                    plain.extend(characters.next_if(|next| *next != '\n'));
+                    plain_text.extend(characters.next_if(|next| *next != '\n'));
                 } else if character == opening_quote {
                     open_quote = None;
                 }
             }
             (Some((opening_quote, false)), Some(quote)) if quote == opening_quote => {
                 open_quote = None;
-                plain.push(quote);
+                plain_text.push(quote);
             }
-            (Some(_), _) => plain.push(character),
+            (Some(_), _) => plain_text.push(character),
             (None, Some(quote)) => {
                 open_quote = Some((quote, character == quote));
-                plain.push(quote);
+                plain_text.push(quote);
             }
             (None, None) => match character {
-                '\u{a0}' | '\u{2007}' | '\u{202f}' | '\u{3000}' => plain.push(' '),
+                '\u{a0}' | '\u{2007}' | '\u{202f}' | '\u{3000}' => plain_text.push(' '),
                 '\u{200b}' | '\u{2060}' | '\u{feff}' => {}
-                other => plain.push(other),
+                other => plain_text.push(other),
             },
         }
     }
-    plain
+    plain_text
 }
 
 /// Removes invisible characters, such as a zero-width space. Text copied from a web page may
 /// contain them, but no valid address or number does.
 #[must_use]
+#[doc(alias = "remove_invisible")]
 pub fn visible(text: &str) -> String {
     let is_visible = |character: &char| {
         !matches!(character, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}'
@@ -176,28 +178,31 @@ mod tests {
     use super::*;
     use alloc::{string::ToString, vec::Vec};
 
-    const PLAIN: &str = "# a\nname = \"ö\"\n\nlast";
+    const PLAIN_TEXT: &str = "# a\nname = \"ö\"\n\nlast";
 
-    fn utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    fn encode_utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
         text.encode_utf16().flat_map(to_bytes).collect()
     }
 
     #[test]
     fn file_reads_the_same_in_every_encoding() {
-        let with_bom = alloc::format!("\u{feff}{PLAIN}");
+        let with_bom = alloc::format!("\u{feff}{PLAIN_TEXT}");
         for encoded in [
-            PLAIN.as_bytes().to_vec(),
+            PLAIN_TEXT.as_bytes().to_vec(),
             with_bom.as_bytes().to_vec(),
-            utf16(&with_bom, u16::to_le_bytes),
-            utf16(&with_bom, u16::to_be_bytes),
-            utf16(PLAIN, u16::to_le_bytes),
-            utf16(PLAIN, u16::to_be_bytes),
-            PLAIN.replace('\n', "\r\n").into_bytes(),
-            PLAIN.replace('\n', "\r").into_bytes(),
-            PLAIN.replace('\n', " \t\u{a0}\n").into_bytes(),
-            PLAIN.replace('"', "”").replace(' ', "\u{a0}").into_bytes(),
+            encode_utf16(&with_bom, u16::to_le_bytes),
+            encode_utf16(&with_bom, u16::to_be_bytes),
+            encode_utf16(PLAIN_TEXT, u16::to_le_bytes),
+            encode_utf16(PLAIN_TEXT, u16::to_be_bytes),
+            PLAIN_TEXT.replace('\n', "\r\n").into_bytes(),
+            PLAIN_TEXT.replace('\n', "\r").into_bytes(),
+            PLAIN_TEXT.replace('\n', " \t\u{a0}\n").into_bytes(),
+            PLAIN_TEXT
+                .replace('"', "”")
+                .replace(' ', "\u{a0}")
+                .into_bytes(),
         ] {
-            assert_eq!(read(&encoded).as_deref(), Ok(PLAIN), "{encoded:?}");
+            assert_eq!(read(&encoded).as_deref(), Ok(PLAIN_TEXT), "{encoded:?}");
         }
     }
 

@@ -22,6 +22,7 @@ use bytes::{Buf, Bytes};
 
 /// Selects the stream that carries a message, so that bulk data never blocks a heartbeat.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[doc(alias = "StreamClass")]
 pub enum Class {
     /// Votes, heartbeats, decisions: small and urgent.
     Control,
@@ -72,6 +73,7 @@ pub trait Wire: Sized {
     const KINDS: &'static [&'static str] = &[];
 
     /// The format version that introduced this value's kind.
+    #[doc(alias = "since_version")]
     fn since(&self) -> u8;
 
     /// The class of stream that carries this value.
@@ -180,19 +182,19 @@ impl Decoder {
         Err(DecodeError::OutOfRange { what: field })
     }
 
-    /// Reads exactly `count` bytes without copying them.
+    /// Reads exactly `byte_count` bytes without copying them.
     ///
     /// # Errors
     /// If fewer bytes are left.
     #[inline]
-    pub fn slice(&mut self, count: usize, field: &'static str) -> Result<Bytes, DecodeError> {
-        if count > self.bytes.len() {
+    pub fn slice(&mut self, byte_count: usize, field: &'static str) -> Result<Bytes, DecodeError> {
+        if byte_count > self.bytes.len() {
             return Err(DecodeError::Truncated {
                 what: field,
-                missing: count - self.bytes.len(),
+                missing: byte_count - self.bytes.len(),
             });
         }
-        Ok(self.bytes.split_to(count))
+        Ok(self.bytes.split_to(byte_count))
     }
 
     /// Takes all remaining bytes.
@@ -227,7 +229,7 @@ impl Decoder {
     pub fn finish(self, field: &'static str) -> Result<(), DecodeError> {
         match self.remaining() {
             0 => Ok(()),
-            trailing => Err(DecodeError::TrailingBytes(trailing, field)),
+            trailing_len => Err(DecodeError::TrailingBytes(trailing_len, field)),
         }
     }
 }
@@ -253,8 +255,8 @@ pub fn put_payload(payload: &[u8], out: &mut Vec<u8>) {
 #[inline]
 #[must_use]
 pub const fn payload_bytes(payload: &[u8]) -> usize {
-    let bits = usize::BITS - (payload.len() | 1).leading_zeros();
-    bits.div_ceil(7) as usize + payload.len()
+    let length_bits = usize::BITS - (payload.len() | 1).leading_zeros();
+    length_bits.div_ceil(7) as usize + payload.len()
 }
 
 /// The longest payload that [`kept`] copies. A longer one makes up most of its receive buffer,
@@ -266,6 +268,7 @@ const COPIED_BYTES_MAX: usize = 4 << 10;
 /// in one buffer, copy each of them instead of calling this.
 #[inline]
 #[must_use]
+#[doc(alias = "detach_payload")]
 pub fn kept(payload: &Bytes) -> Bytes {
     match payload.len() > COPIED_BYTES_MAX {
         true => payload.clone(),
@@ -293,7 +296,7 @@ pub fn split_payload(input: &[u8]) -> Option<(&[u8], &[u8])> {
     None
 }
 
-macro_rules! numbers {
+macro_rules! impl_varint_field {
     ($($name:ty: $inner:ty),*) => {$(
         impl Field for $name {
             #[inline]
@@ -310,9 +313,9 @@ macro_rules! numbers {
         }
     )*};
 }
-numbers!(NodeId: u16, Boot: u32, GroupId: u32, Token: u64, Lsn: u64, Index: u64, Sequence: u64);
+impl_varint_field!(NodeId: u16, Boot: u32, GroupId: u32, Token: u64, Lsn: u64, Index: u64, Sequence: u64);
 
-macro_rules! wide_numbers {
+macro_rules! impl_u128_field {
     ($($name:ty),*) => {$(
         impl Field for $name {
             fn put(&self, out: &mut Vec<u8>) {
@@ -326,7 +329,7 @@ macro_rules! wide_numbers {
         }
     )*};
 }
-wide_numbers!(ClusterId, DiskId, ClientId);
+impl_u128_field!(ClusterId, DiskId, ClientId);
 
 impl Field for u64 {
     #[inline]
@@ -400,8 +403,8 @@ impl Field for Bytes {
     }
     #[inline]
     fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let count = input.count(1, "payload")?;
-        input.slice(count, "payload")
+        let payload_len = input.count(1, "payload")?;
+        input.slice(payload_len, "payload")
     }
 }
 

@@ -52,13 +52,13 @@ impl Splices {
 
     /// The whole encoding as consecutive slices, given its buffer.
     pub fn pieces<'a>(&'a self, buffer: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
-        let end = self.payloads.last().map_or(0, |(offset, _)| *offset);
+        let last_offset = self.payloads.last().map_or(0, |(offset, _)| *offset);
         let mut start = 0;
-        let pairs = self.payloads.iter().flat_map(move |(offset, payload)| {
+        let leading_pieces = self.payloads.iter().flat_map(move |(offset, payload)| {
             let inline_bytes = &buffer[core::mem::replace(&mut start, *offset)..*offset];
             [inline_bytes, &payload[..]]
         });
-        let pieces = pairs.chain([&buffer[end..]]);
+        let pieces = leading_pieces.chain([&buffer[last_offset..]]);
         pieces.filter(|piece| !piece.is_empty())
     }
 
@@ -95,9 +95,9 @@ mod tests {
         for (payload_len, shared_bytes) in [(9, 0), (SPLICED_BYTES_MIN, 2 * SPLICED_BYTES_MIN)] {
             let mut commands = Commands::default();
             (1..=3).for_each(|fill| commands.push(&vec![fill; payload_len]));
-            let (first, value) = (Index(1), Bytes::from(vec![7; payload_len]));
+            let (first_index, value) = (Index(1), Bytes::from(vec![7; payload_len]));
             let run = commands.place(Place {
-                first,
+                first: first_index,
                 ..Place::default()
             });
             let run = run.cut(Index(2)..Index(3)).expect("it has that entry");
@@ -106,12 +106,13 @@ mod tests {
                 value,
                 last: 5,
             };
-            let (mut plain, mut spliced, mut splices) = (vec![1], vec![1], Splices::default());
-            message.encode(&mut plain);
-            message.encode_spliced(&mut spliced, &mut splices);
+            let (mut plain_encoding, mut spliced_encoding, mut splices) =
+                (vec![1], vec![1], Splices::default());
+            message.encode(&mut plain_encoding);
+            message.encode_spliced(&mut spliced_encoding, &mut splices);
             assert_eq!(splices.bytes(), shared_bytes);
-            splices.copy_into(&mut spliced);
-            assert_eq!(spliced, plain);
+            splices.copy_into(&mut spliced_encoding);
+            assert_eq!(spliced_encoding, plain_encoding);
         }
     }
 }

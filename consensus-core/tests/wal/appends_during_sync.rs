@@ -29,8 +29,8 @@ impl Completion for OrderRecorder {
     fn failed(&self, failure: DiskFailure) {
         self.0.failed(failure);
     }
-    fn full(&self, full: bool) {
-        self.0.full(full);
+    fn full(&self, is_full: bool) {
+        self.0.full(is_full);
     }
 }
 
@@ -43,14 +43,14 @@ fn a_record_does_not_wait_for_the_bulk_writes_of_another_group() {
         segment_bytes: 32 << 20,
         ..test_options()
     };
-    let opened = Wal::open_on(
+    let open_result = Wal::open_on(
         Arc::new(disk.clone()),
         dir(),
         IDENTITY,
         options,
         recorder.clone(),
     );
-    let mut wal = opened.unwrap().wal;
+    let mut wal = open_result.unwrap().wal;
     let wait_durable = |group, lsn| {
         let is_durable =
             |observed: &ObservedReports| observed.durable.get(&group) >= Some(&Lsn(lsn));
@@ -97,8 +97,8 @@ impl Completion for ContinuousAppender {
     fn failed(&self, failure: DiskFailure) {
         self.0.failed(failure);
     }
-    fn full(&self, full: bool) {
-        self.0.full(full);
+    fn full(&self, is_full: bool) {
+        self.0.full(is_full);
     }
 }
 

@@ -24,11 +24,11 @@ fn expect_open_error(disk: &FaultyDisk) -> OpenError {
     let files_after = (disk.paths(), disk.bytes(&segment_path(1)));
     let lock_path = dir().join("lock");
     let without_lock =
-        |names: &[PathBuf]| names.iter().filter(|n| **n != lock_path).cloned().collect();
-    let (names_before, names_after): (Vec<_>, Vec<_>) =
+        |paths: &[PathBuf]| paths.iter().filter(|n| **n != lock_path).cloned().collect();
+    let (paths_before, paths_after): (Vec<_>, Vec<_>) =
         (without_lock(&files_before.0), without_lock(&files_after.0));
     assert!(
-        names_before == names_after && files_before.1 == files_after.1,
+        paths_before == paths_after && files_before.1 == files_after.1,
         "a rejected log was changed"
     );
     error
@@ -51,7 +51,7 @@ pub(crate) fn multi_segment_log(options: Options, record_count: u64) -> FaultyDi
     disk.copy()
 }
 
-pub(crate) fn small_segments() -> Options {
+pub(crate) fn small_segment_options() -> Options {
     Options {
         segment_bytes: 2048,
         ..test_options()
@@ -76,13 +76,13 @@ fn st_03_corruption_in_the_middle_is_reported_and_never_truncated() {
     bytes[512 * 3 + 80] ^= 4;
     std::fs::write(&file, &bytes).unwrap();
     for _ in 0..2 {
-        let opened = Wal::open(
+        let open_result = Wal::open(
             directory.path(),
             IDENTITY,
             test_options(),
             Reports::default(),
         );
-        let Err(OpenError::Damaged(damage)) = opened else {
+        let Err(OpenError::Damaged(damage)) = open_result else {
             panic!("opened a damaged log");
         };
         assert_eq!((&damage.file, damage.offset), (&file, 512 * 3));
@@ -103,18 +103,18 @@ fn st_03_corruption_in_the_middle_is_reported_and_never_truncated() {
 /// S7: a failing disk usually fails only in some places.
 #[test]
 fn an_inspection_shows_the_segments_that_can_be_read() {
-    let disk = multi_segment_log(small_segments(), 7);
+    let disk = multi_segment_log(small_segment_options(), 7);
     let intact_inspection = inspect_on(&disk, dir()).unwrap();
     assert!(intact_inspection.problem.is_none() && intact_inspection.segments.len() > 3);
     disk.state().faults.unreadable_file = Some(segment_path(2));
     let inspection = inspect_on(&disk, dir()).unwrap();
-    let files = |segments: &[SegmentReport]| -> Vec<_> {
+    let readable_files = |segments: &[SegmentReport]| -> Vec<_> {
         let files = segments.iter().map(|segment| segment.file.clone());
         files.filter(|file| *file != segment_path(2)).collect()
     };
     assert_eq!(
-        files(&inspection.segments),
-        files(&intact_inspection.segments)
+        readable_files(&inspection.segments),
+        readable_files(&intact_inspection.segments)
     );
     match inspection.problem {
         Some(OpenError::Io { file, .. }) => assert_eq!(file, segment_path(2)),
@@ -131,23 +131,23 @@ fn an_inspection_shows_the_segments_that_can_be_read() {
 /// ST-03 in every group but the last, of every segment.
 #[test]
 fn corruption_in_any_segment_names_the_first_lost_record() {
-    let image = multi_segment_log(small_segments(), 7);
+    let image = multi_segment_log(small_segment_options(), 7);
     let mut lsn = 0;
-    for number in 1.. {
-        if !image.paths().contains(&segment_path(number)) {
-            assert!(number > 3);
+    for segment_number in 1.. {
+        if !image.paths().contains(&segment_path(segment_number)) {
+            assert!(segment_number > 3);
             break;
         }
-        for group_offset in group_offsets(&image, number) {
+        for group_offset in group_offsets(&image, segment_number) {
             lsn += 1;
             if lsn > 7 {
                 break;
             }
             for offset in [group_offset + 20, group_offset + 60] {
                 let disk = image.copy();
-                disk.damage(&segment_path(number), |bytes| bytes[offset] ^= 0x10);
+                disk.damage(&segment_path(segment_number), |bytes| bytes[offset] ^= 0x10);
                 let damage = expect_damage(&disk);
-                assert_eq!(damage.file, segment_path(number));
+                assert_eq!(damage.file, segment_path(segment_number));
                 assert_eq!(damage.offset, group_offset as u64);
                 assert_eq!(damage.lost, Some((GROUP, Lsn(lsn))));
                 let readable_records = read_damaged_group(&disk, dir(), GROUP).unwrap();
@@ -217,15 +217,15 @@ fn st_10_an_older_copy_of_the_identity_is_rejected() {
 #[test]
 fn st_10_a_segment_of_another_branch_of_history_is_rejected() {
     let image = crashed_log();
-    let (original, diverged) = (image.copy(), image.copy());
-    for (disk, byte) in [(&original, 1), (&diverged, 2)] {
+    let (original_disk, diverged_disk) = (image.copy(), image.copy());
+    for (disk, fill_byte) in [(&original_disk, 1), (&diverged_disk, 2)] {
         let (mut opened, reports) = open(disk);
-        append_and_wait(&mut opened.wal, &reports, 4, &[byte; 100]);
+        append_and_wait(&mut opened.wal, &reports, 4, &[fill_byte; 100]);
         drop(opened);
         drop(open(disk));
     }
-    original.put(&segment_path(2), diverged.bytes(&segment_path(2)));
-    let error = expect_open_error(&original);
+    original_disk.put(&segment_path(2), diverged_disk.bytes(&segment_path(2)));
+    let error = expect_open_error(&original_disk);
     assert!(
         matches!(&error, OpenError::OlderCopy { file, .. } if *file == segment_path(2)),
         "{error}"
@@ -258,9 +258,15 @@ fn st_11_a_file_of_another_node_is_rejected() {
         let other_disk = FaultyDisk::default();
         format_on(&other_disk, dir(), identity, disk_id).unwrap();
         let reports = Reports::default();
-        let files = Arc::new(other_disk.clone());
-        let mut opened =
-            Wal::open_on(files, dir(), identity, test_options(), reports.clone()).unwrap();
+        let file_system = Arc::new(other_disk.clone());
+        let mut opened = Wal::open_on(
+            file_system,
+            dir(),
+            identity,
+            test_options(),
+            reports.clone(),
+        )
+        .unwrap();
         append_range(&mut opened, &reports, 1..=3);
         drop(opened);
         let disk = stopped_log();
@@ -275,7 +281,7 @@ fn st_11_a_file_of_another_node_is_rejected() {
         };
         assert_eq!((actual_field, file), (field, segment_path(1)));
     }
-    let disk = multi_segment_log(small_segments(), 6);
+    let disk = multi_segment_log(small_segment_options(), 6);
     disk.put(&segment_path(2), disk.bytes(&segment_path(3)));
     let error = expect_open_error(&disk);
     assert!(matches!(&error, OpenError::OlderCopy { .. }), "{error}");
@@ -324,20 +330,20 @@ fn st_13_a_lost_write_is_found_when_anything_follows() {
 /// S12: a file is missing.
 #[test]
 fn a_missing_file_is_named() {
-    let image = multi_segment_log(small_segments(), 6);
+    let image = multi_segment_log(small_segment_options(), 6);
     let newest_segment = (1..)
         .take_while(|n| image.paths().contains(&segment_path(*n)))
         .last()
         .unwrap();
     assert!(newest_segment > 3);
-    for number in 1..=newest_segment {
+    for segment_number in 1..=newest_segment {
         let disk = image.copy();
-        disk.delete(&segment_path(number));
+        disk.delete(&segment_path(segment_number));
         let missing_file = match recovered_count(&disk) {
             Err(OpenError::MissingSegment { file, .. }) => file,
-            other => panic!("segment {number} is not missed: {other:?}"),
+            other => panic!("segment {segment_number} is not missed: {other:?}"),
         };
-        assert_eq!(missing_file, segment_path(number));
+        assert_eq!(missing_file, segment_path(segment_number));
     }
     let disk = image.copy();
     disk.delete(&dir().join("identity"));
@@ -350,7 +356,7 @@ fn every_record_is_found_at_its_offset() {
     for (image, sealed_count) in [
         (crashed_log(), 2),
         (stopped_log(), 3),
-        (multi_segment_log(small_segments(), 3), 3),
+        (multi_segment_log(small_segment_options(), 3), 3),
     ] {
         let locations = places_on(&image, dir()).unwrap();
         assert_eq!(locations.len(), 3);
@@ -374,12 +380,16 @@ fn an_inspection_shows_groups_seals_and_the_torn_tail() {
     let inspection = inspect_on(&disk, dir()).unwrap();
     assert_eq!(disk.paths(), paths_before);
     assert!(inspection.problem.is_none() && inspection.torn.is_none());
-    let summary = &inspection.segments[0];
+    let segment_report = &inspection.segments[0];
     assert_eq!(
-        (summary.groups, summary.seals, summary.sealed),
+        (
+            segment_report.groups,
+            segment_report.seals,
+            segment_report.sealed
+        ),
         (3, 0, false)
     );
-    assert_eq!(summary.records[&GROUP].last, Lsn(3));
+    assert_eq!(segment_report.records[&GROUP].last, Lsn(3));
 
     disk.damage(&segment_path(1), |bytes| {
         let last_offset = bytes.iter().rposition(|byte| *byte != 0).unwrap();
@@ -398,7 +408,14 @@ fn an_inspection_shows_groups_seals_and_the_torn_tail() {
     drop(opened);
     let inspection = inspect_on(&disk, dir()).unwrap();
     assert_eq!(inspection.segments.len(), 2);
-    let newest = &inspection.segments[1];
-    assert_eq!((newest.groups, newest.seals, newest.sealed), (1, 1, true));
+    let newest_segment = &inspection.segments[1];
+    assert_eq!(
+        (
+            newest_segment.groups,
+            newest_segment.seals,
+            newest_segment.sealed
+        ),
+        (1, 1, true)
+    );
     assert!(try_open(&disk, &Reports::default()).is_ok());
 }

@@ -63,7 +63,7 @@ fn direct_and_buffered_writes_produce_identical_logs() {
             }
         }
         let [buffered_disk, direct_disks @ ..] = &disks;
-        assert!(direct_disks[0].state().direct_writes >= 40);
+        assert!(direct_disks[0].state().direct_write_count >= 40);
         for disk in direct_disks {
             assert_eq!(disk.paths(), buffered_disk.paths());
             for path in disk.paths() {
@@ -80,7 +80,7 @@ fn no_crash_loses_a_record_acknowledged_after_a_direct_write() {
     let (mut opened, reports) = open(&disk);
     append_range(&mut opened, &reports, 1..=9);
     drop(opened);
-    assert!(disk.paths().contains(&segment_path(2)) && disk.state().direct_writes > 9);
+    assert!(disk.paths().contains(&segment_path(2)) && disk.state().direct_write_count > 9);
     assert!(check_every_crash(&disk.history(), 1) > 100);
 }
 
@@ -160,12 +160,12 @@ fn a_snapshot_is_the_same_file_as_without_direct_writes() {
         let file_contents = [None, Some(BLOCK_BYTES), Some(2 * BLOCK_BYTES)].map(|alignment| {
             let disk = FaultyDisk::default();
             disk.state().direct_alignment = alignment;
-            let stored = open_store(&disk).keep(&manifest(1), chunks.iter().cloned());
-            assert!(alignment != Some(BLOCK_BYTES) || disk.state().direct_writes > 0);
+            let store_result = open_store(&disk).keep(&manifest(1), chunks.iter().cloned());
+            assert!(alignment != Some(BLOCK_BYTES) || disk.state().direct_write_count > 0);
             let crashed_disk = disk.state().crash(0);
             assert!(read(&open_store(&crashed_disk), 1).unwrap() == chunks);
             let bytes = crashed_disk.bytes(&first_file(&crashed_disk));
-            assert_eq!(stored.unwrap().size, bytes.len() as u64);
+            assert_eq!(store_result.unwrap().size, bytes.len() as u64);
             bytes
         });
         assert!(file_contents.iter().all(|file| *file == file_contents[0]));

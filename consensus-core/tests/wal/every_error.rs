@@ -2,7 +2,7 @@
 //! opening and while writing. Every acknowledged record is there afterwards.
 
 use crate::{
-    damaged_files::small_segments,
+    damaged_files::small_segment_options,
     faulty_disk::{FailurePlan, FaultyDisk, Operation},
     simulated::{crashed_log, dir, formatted_disk, open_with, payload, recovered_count},
     support::{GROUP, IDENTITY, ObservedReports, Reports, contents, record, test_options},
@@ -57,7 +57,7 @@ fn write_records(
 fn assert_survives_crashes(disk: &FaultyDisk, acknowledged_lsn: Lsn, case: &str) -> u64 {
     let state = disk.state().clone();
     // All subsets of a few changes. Of many changes: none, all, each one alone, and all but each one.
-    let pending_count = state.pending_changes();
+    let pending_count = state.pending_change_count();
     let full_mask = 1_u64
         .checked_shl(pending_count as u32)
         .map_or(u64::MAX, |n| n - 1);
@@ -70,21 +70,23 @@ fn assert_survives_crashes(disk: &FaultyDisk, acknowledged_lsn: Lsn, case: &str)
     };
     for survivor_mask in &survivor_masks {
         let image = state.crash(*survivor_mask);
-        let opened = open_with(&image, &Reports::default(), small_segments())
+        let opened = open_with(&image, &Reports::default(), small_segment_options())
             .unwrap_or_else(|error| panic!("{case}, kept {survivor_mask:b}: {error}"));
         let last_lsn = opened.durable(GROUP);
         assert!(
             last_lsn >= acknowledged_lsn,
             "{case}, kept {survivor_mask:b}: lost after {last_lsn}"
         );
-        let recovered = contents(&opened.records);
-        let first_lsn = recovered.first().map_or(last_lsn.0 + 1, |(lsn, _)| *lsn);
+        let recovered_records = contents(&opened.records);
+        let first_lsn = recovered_records
+            .first()
+            .map_or(last_lsn.0 + 1, |(lsn, _)| *lsn);
         assert!(first_lsn <= RELEASE_LSN, "{case}: starts with {first_lsn}");
-        let expected: Vec<_> = (first_lsn..=last_lsn.0)
+        let expected_records: Vec<_> = (first_lsn..=last_lsn.0)
             .map(|lsn| (lsn, payload(lsn)))
             .collect();
         assert!(
-            recovered == expected,
+            recovered_records == expected_records,
             "{case}: other records than were written"
         );
     }
@@ -137,7 +139,7 @@ fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
         };
         set_failure_plan(&disk, Some(failure_plan));
         let reports = Reports::default();
-        let (observed, open_failed) = match open_with(&disk, &reports, small_segments()) {
+        let (observed, open_failed) = match open_with(&disk, &reports, small_segment_options()) {
             Ok(mut opened) => {
                 write_records(&mut opened, &reports, |_, _| {});
                 // Stopping writes as well.
@@ -187,7 +189,7 @@ fn an_interrupted_call_is_retried_transparently() {
         set_failure_plan(&disk, Some(failure_plan));
         format_on(&disk, dir(), IDENTITY, DiskId(0xd1)).unwrap();
         let reports = Reports::default();
-        let mut opened = open_with(&disk, &reports, small_segments()).unwrap();
+        let mut opened = open_with(&disk, &reports, small_segment_options()).unwrap();
         let observed = write_records(&mut opened, &reports, |_, _| {});
         assert_eq!(
             (observed.failure, observed.disk_full_reports),
@@ -196,7 +198,7 @@ fn an_interrupted_call_is_retried_transparently() {
         );
         drop(opened);
         assert_eq!(reports.current().failure, None, "call {nth_call}");
-        drop(open_with(&disk, &Reports::default(), small_segments()).unwrap());
+        drop(open_with(&disk, &Reports::default(), small_segment_options()).unwrap());
         let Some(failed_operation) = disk.state().faults.failed_operation else {
             break;
         };
@@ -226,15 +228,15 @@ fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
         };
         set_failure_plan(&disk, Some(failure_plan));
         let reports = Reports::default();
-        let opened = open_with(&disk, &reports, small_segments());
-        let open_failed = opened.as_ref().is_err_and(|error| {
+        let open_result = open_with(&disk, &reports, small_segment_options());
+        let open_failed = open_result.as_ref().is_err_and(|error| {
             let is_expected_error = matches!(error, OpenError::Full { .. } | OpenError::Io { .. });
             assert!(is_expected_error, "full from call {nth_call}: {error}");
             was_full_at_start |= matches!(error, OpenError::Full { .. });
             true
         });
         let mut is_fault_cleared = false;
-        if let Ok(mut opened) = opened {
+        if let Ok(mut opened) = open_result {
             write_records(&mut opened, &reports, |lsn, observed| {
                 if observed.durable() < Lsn(lsn) && observed.failure.is_none() && !is_fault_cleared
                 {

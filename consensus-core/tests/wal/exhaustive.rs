@@ -83,7 +83,7 @@ fn no_crash_lets_the_first_release_open_an_incompatible_log() {
     let history = disk.history();
     let identity_path = dir().join("identity");
     for state in history.iter().filter(|state| state.acknowledged_lsn == 2) {
-        for survivor_mask in 0..1u64 << state.pending_changes() {
+        for survivor_mask in 0..1u64 << state.pending_change_count() {
             assert_eq!(state.crash(survivor_mask).bytes(&identity_path)[12], 2);
         }
     }
@@ -102,7 +102,7 @@ pub(crate) fn check_every_crash(history: &[State], start_count: u32) -> u64 {
 fn check_every_crash_with_release(history: &[State], start_count: u32, release_lsn: u64) -> u64 {
     let mut image_count = 0;
     for (step, state) in history.iter().enumerate() {
-        let pending_count = state.pending_changes();
+        let pending_count = state.pending_change_count();
         assert!(
             pending_count <= 12,
             "{pending_count} pending changes are too many to try"
@@ -116,8 +116,13 @@ fn check_every_crash_with_release(history: &[State], start_count: u32, release_l
                 opened.durable(GROUP) >= Lsn(state.acknowledged_lsn),
                 "{case}: lost"
             );
-            let recovered = contents(&opened.records);
-            assert_records(&recovered, release_lsn, opened.durable(GROUP).0, &case);
+            let recovered_records = contents(&opened.records);
+            assert_records(
+                &recovered_records,
+                release_lsn,
+                opened.durable(GROUP).0,
+                &case,
+            );
             drop(opened);
             // Opened again: the first start left a sound log, and its boot number is not used twice.
             let reopened = try_open(&image, &Reports::default()).unwrap();
@@ -133,14 +138,21 @@ fn check_every_crash_with_release(history: &[State], start_count: u32, release_l
 }
 
 /// Checks that the records are those up to `last_lsn`, without gaps, and that only released ones are missing.
-fn assert_records(recovered: &[(u64, Vec<u8>)], release_lsn: u64, last_lsn: u64, case: &str) {
-    let first_lsn = recovered.first().map_or(last_lsn + 1, |(lsn, _)| *lsn);
+fn assert_records(
+    recovered_records: &[(u64, Vec<u8>)],
+    release_lsn: u64,
+    last_lsn: u64,
+    case: &str,
+) {
+    let first_lsn = recovered_records
+        .first()
+        .map_or(last_lsn + 1, |(lsn, _)| *lsn);
     assert!(first_lsn <= release_lsn, "{case}: starts with {first_lsn}");
-    let expected: Vec<_> = (first_lsn..=last_lsn)
+    let expected_records: Vec<_> = (first_lsn..=last_lsn)
         .map(|lsn| (lsn, payload(lsn)))
         .collect();
     assert!(
-        recovered == expected,
+        recovered_records == expected_records,
         "{case}: other records than were written"
     );
 }
@@ -155,19 +167,19 @@ fn st_01_a_file_cut_at_any_byte_is_torn_and_never_more() {
     assert_eq!(group_starts.len(), 3);
     let bytes = image.bytes(&file);
     let mut case_count = 0;
-    for length in 0..bytes.len() {
+    for cut_len in 0..bytes.len() {
         for pads_with_zeros in [false, true] {
             let disk = image.copy();
             disk.damage(&file, |bytes| {
-                bytes.truncate(length);
+                bytes.truncate(cut_len);
                 if pads_with_zeros {
                     bytes.resize(4096, 0);
                 }
             });
             case_count += 1;
-            let complete_count = group_ends(&image)
+            let complete_group_count = group_ends(&image)
                 .iter()
-                .filter(|end| **end <= length)
+                .filter(|end| **end <= cut_len)
                 .count();
             if disk.bytes(&file).get(..SEGMENT_HEADER_BYTES) != bytes.get(..SEGMENT_HEADER_BYTES) {
                 let damage = expect_damage(recovered_count(&disk));
@@ -175,13 +187,19 @@ fn st_01_a_file_cut_at_any_byte_is_torn_and_never_more() {
                 continue;
             }
             let opened = try_open(&disk, &Reports::default()).unwrap();
-            assert_eq!(opened.records.len(), complete_count, "cut at {length}");
-            let has_partial_group = length.min(used_bytes(&image))
-                > group_starts.get(complete_count).map_or(length, |s| *s);
+            assert_eq!(
+                opened.records.len(),
+                complete_group_count,
+                "cut at {cut_len}"
+            );
+            let has_partial_group = cut_len.min(used_bytes(&image))
+                > group_starts
+                    .get(complete_group_count)
+                    .map_or(cut_len, |s| *s);
             assert_eq!(
                 opened.report.torn.is_some(),
                 has_partial_group,
-                "cut at {length}"
+                "cut at {cut_len}"
             );
         }
     }
@@ -194,12 +212,12 @@ fn a_stopped_log_that_is_cut_does_not_open() {
     let image = stopped_log();
     let file = segment_path(1);
     let used_len = used_bytes(&image);
-    for length in 0..used_len {
+    for cut_len in 0..used_len {
         let disk = image.copy();
-        disk.damage(&file, |bytes| bytes.truncate(length));
+        disk.damage(&file, |bytes| bytes.truncate(cut_len));
         let damage = expect_damage(recovered_count(&disk));
         assert_eq!(damage.file, file);
-        assert!(damage.offset <= length.next_multiple_of(512) as u64);
+        assert!(damage.offset <= cut_len.next_multiple_of(512) as u64);
     }
     println!("{used_len} cuts of a log that was stopped");
 }
@@ -208,7 +226,7 @@ fn a_stopped_log_that_is_cut_does_not_open() {
 #[test]
 fn a_flipped_bit_is_detected_or_harmless() {
     let mut case_count = 0;
-    for (image, sealed_count) in [(stopped_log(), 3), (crashed_log(), 2)] {
+    for (image, sealed_record_count) in [(stopped_log(), 3), (crashed_log(), 2)] {
         for file in [segment_path(1), dir().join("identity")] {
             let used_len = if file == segment_path(1) {
                 used_bytes(&image)
@@ -217,7 +235,8 @@ fn a_flipped_bit_is_detected_or_harmless() {
             };
             for offset in 0..used_len + 64 {
                 for flip_mask in [0x01, 0x80, 0xff] {
-                    case_count += check_bit_flip(&image, sealed_count, &file, offset, flip_mask);
+                    case_count +=
+                        check_bit_flip(&image, sealed_record_count, &file, offset, flip_mask);
                 }
             }
         }
@@ -227,7 +246,7 @@ fn a_flipped_bit_is_detected_or_harmless() {
 
 fn check_bit_flip(
     image: &FaultyDisk,
-    sealed_count: u64,
+    sealed_record_count: u64,
     file: &Path,
     offset: usize,
     flip_mask: u8,
@@ -240,7 +259,7 @@ fn check_bit_flip(
     match recovered_count(&disk) {
         Ok(3) => {}
         Ok(record_count) => assert!(
-            record_count >= sealed_count,
+            record_count >= sealed_record_count,
             "byte {offset} ^ {flip_mask:#x}: {record_count} records"
         ),
         Err(error) => {
@@ -271,12 +290,12 @@ fn st_02_records_after_a_torn_tail_survive_the_next_crash() {
     let image = crashed_log();
     let file = segment_path(1);
     let last_group_offset = group_offsets(&image, 1)[2];
-    for length in (last_group_offset..used_bytes(&image)).step_by(7) {
+    for cut_len in (last_group_offset..used_bytes(&image)).step_by(7) {
         let disk = image.copy();
-        disk.damage(&file, |bytes| bytes.truncate(length));
+        disk.damage(&file, |bytes| bytes.truncate(cut_len));
         let (mut opened, reports) = open(&disk);
         assert_eq!(opened.records.len(), 2);
-        assert_eq!(opened.report.torn.is_some(), length > last_group_offset);
+        assert_eq!(opened.report.torn.is_some(), cut_len > last_group_offset);
         for lsn in 3..=4 {
             append_and_wait(&mut opened.wal, &reports, lsn, &payload(lsn));
         }

@@ -20,10 +20,10 @@ use consensus_core::{
 };
 use std::{io, path::PathBuf, sync::Arc};
 
-pub(crate) fn set_faults(disk: &FaultyDisk, change: impl FnOnce(&mut Faults)) {
+pub(crate) fn set_faults(disk: &FaultyDisk, configure_faults: impl FnOnce(&mut Faults)) {
     let faults = &mut disk.state().faults;
     *faults = Faults::default();
-    change(faults);
+    configure_faults(faults);
 }
 
 /// ST-14: the nth write finds the disk full halfway through, then there is space again. Everything is
@@ -141,7 +141,7 @@ fn records_that_reclaim_space_can_be_written_on_a_full_disk() {
         lsn += 1;
         append_and_wait(&mut opened.wal, &reports, lsn, &payload(0));
     }
-    let names_before = disk.paths();
+    let paths_before = disk.paths();
     // The log now uses the reserve. Live records are rewritten, and the others released.
     lsn += 1;
     append_and_wait(&mut opened.wal, &reports, lsn, &payload(0));
@@ -152,7 +152,7 @@ fn records_that_reclaim_space_can_be_written_on_a_full_disk() {
     lsn += 1;
     append_and_wait(&mut opened.wal, &reports, lsn, &payload(0));
     assert!(
-        disk.paths().len() < names_before.len(),
+        disk.paths().len() < paths_before.len(),
         "{:?}",
         disk.paths()
     );
@@ -176,13 +176,13 @@ fn records_that_wait_for_space_are_not_reported_as_damage() {
     set_faults(&disk, |faults| faults.full_from_write = Some(1));
     opened.wal.append(record(2, &payload(2)));
     reports.wait_until("full", |observed| !observed.disk_full_reports.is_empty());
-    let read = |last_lsn| read_unwritten_group(&disk, dir(), GROUP, Lsn(last_lsn));
-    let error = read(2).expect_err("the second is not there");
+    let read_through = |last_lsn| read_unwritten_group(&disk, dir(), GROUP, Lsn(last_lsn));
+    let error = read_through(2).expect_err("the second is not there");
     assert!(matches!(error, OpenError::Full { .. }), "{error}");
-    assert_eq!(read(1).unwrap().len(), 1);
+    assert_eq!(read_through(1).unwrap().len(), 1);
     set_faults(&disk, |_| {});
     reports.wait_durable(2);
-    assert_eq!(read(2).unwrap().len(), 2);
+    assert_eq!(read_through(2).unwrap().len(), 2);
 }
 
 /// A disk that stays full does not keep the node from stopping. Records that were not acknowledged are lost
@@ -218,8 +218,8 @@ fn a_log_closed_on_a_full_disk_has_no_gap() {
     let writes_before = disk.state().faults.write_count;
     let large_record = vec![7; test_options().segment_bytes as usize];
     opened.wal.append(record(last_lsn + 1, &large_record));
-    let has_tried = || disk.state().faults.write_count >= writes_before + 3;
-    eventually("tried", has_tried);
+    let has_retried_write = || disk.state().faults.write_count >= writes_before + 3;
+    eventually("tried", has_retried_write);
     opened.wal.append(record(last_lsn + 2, &payload(0)));
     drop(opened);
     assert_eq!(reports.current().durable(), Lsn(last_lsn));
@@ -255,10 +255,13 @@ fn st_15_nothing_is_acknowledged_after_a_failed_sync() {
         assert!(file.ends_with("0001.wal"), "{file}");
         assert_eq!(observed.durable(), Lsn(nth_sync as u64 - 1));
         // Later records are not written at all.
-        let (next_lsn, pending_before) = (observed.durable().0 + 2, disk.state().pending_changes());
+        let (next_lsn, pending_count_before) = (
+            observed.durable().0 + 2,
+            disk.state().pending_change_count(),
+        );
         opened.wal.append(record(next_lsn, &payload(next_lsn)));
         drop(opened);
-        assert_eq!(disk.state().pending_changes(), pending_before);
+        assert_eq!(disk.state().pending_change_count(), pending_count_before);
         assert_eq!(reports.current().durable(), observed.durable());
         assert_eq!(
             recovered_count(&disk.state().crash(0)).unwrap(),
@@ -299,8 +302,8 @@ fn three_nodes_have_room_on_a_small_volume() {
         let dir = PathBuf::from(format!("/volume/node-{node}"));
         format_on(&disk, &dir, IDENTITY, DiskId(node)).unwrap();
         let reports = Reports::default();
-        let (files, options) = (Arc::new(disk.clone()), Options::default());
-        let opened = Wal::open_on(files, &dir, IDENTITY, options, reports.clone()).unwrap();
+        let (file_system, options) = (Arc::new(disk.clone()), Options::default());
+        let opened = Wal::open_on(file_system, &dir, IDENTITY, options, reports.clone()).unwrap();
         (opened, reports)
     });
     for (mut opened, reports) in nodes {
@@ -414,12 +417,12 @@ fn a_record_may_be_longer_than_a_segment() {
     append_and_wait(&mut opened.wal, &reports, 3, b"short");
     drop(opened);
     let (opened, _) = open(&disk);
-    let expected = [
+    let expected_records = [
         (1, b"short".to_vec()),
         (2, large_record),
         (3, b"short".to_vec()),
     ];
-    assert!(contents(&opened.records) == expected);
+    assert!(contents(&opened.records) == expected_records);
 }
 
 /// When a group has many records, the log requests a reclaim. Once the group releases them, old segments are
@@ -480,8 +483,8 @@ fn a_release_of_one_group_deletes_nothing_of_another() {
     drop(opened);
     assert!(disk.paths().contains(&segment_path(1)));
     let (opened, _) = open(&disk);
-    let recovered: Vec<_> = opened.records.iter().map(|r| (r.group, r.lsn)).collect();
-    assert_eq!(recovered, [(GROUP, Lsn(7)), (GroupId(9), Lsn(1))]);
+    let recovered_lsns: Vec<_> = opened.records.iter().map(|r| (r.group, r.lsn)).collect();
+    assert_eq!(recovered_lsns, [(GROUP, Lsn(7)), (GroupId(9), Lsn(1))]);
 }
 
 /// A group that released all its records continues with the next LSN.

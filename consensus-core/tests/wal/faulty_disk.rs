@@ -120,7 +120,7 @@ pub(crate) struct State {
     /// If set, direct writes are supported, and must be aligned to this many bytes.
     pub(crate) direct_alignment: Option<usize>,
     /// The number of accepted direct writes.
-    pub(crate) direct_writes: usize,
+    pub(crate) direct_write_count: usize,
     /// The last record that the log acknowledged, kept with the state to be compared with it.
     pub(crate) acknowledged_lsn: u64,
     /// Whether the state before each change is kept.
@@ -195,8 +195,8 @@ impl FaultyDisk {
             live_bytes: bytes,
             ..Content::default()
         });
-        let id = state.contents.len() - 1;
-        state.live_files.insert(file.to_owned(), id);
+        let content_id = state.contents.len() - 1;
+        state.live_files.insert(file.to_owned(), content_id);
         state.sync_all();
     }
 
@@ -207,9 +207,9 @@ impl FaultyDisk {
     }
 
     /// Changes a file's bytes in place, durably.
-    pub(crate) fn damage(&self, file: &Path, change: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn damage(&self, file: &Path, modify_bytes: impl FnOnce(&mut Vec<u8>)) {
         let mut bytes = self.bytes(file);
-        change(&mut bytes);
+        modify_bytes(&mut bytes);
         self.put(file, bytes);
     }
 }
@@ -225,9 +225,10 @@ impl State {
     }
 
     /// How many changes a crash may lose, independently of each other.
-    pub(crate) fn pending_changes(&self) -> usize {
-        let changes: usize = self.contents.iter().map(|c| c.unsynced_changes.len()).sum();
-        self.directory_changes.len() + changes
+    pub(crate) fn pending_change_count(&self) -> usize {
+        let content_change_count: usize =
+            self.contents.iter().map(|c| c.unsynced_changes.len()).sum();
+        self.directory_changes.len() + content_change_count
     }
 
     /// The disk after its process was killed and the operating system kept running: all changes are
@@ -244,21 +245,21 @@ impl State {
     pub(crate) fn crash(&self, survivor_mask: u64) -> FaultyDisk {
         // If there are more changes than bits, the others are all kept or all lost.
         let survives_at = |bit| survivor_mask.checked_shr(bit).map(|bits| bits & 1 == 1);
-        let mut bits =
+        let mut survival_flags =
             (0..).map(|bit_index| survives_at(bit_index).unwrap_or(survivor_mask == u64::MAX));
-        let mut next_survives = move || bits.next().unwrap_or(false);
+        let mut next_survives = move || survival_flags.next().unwrap_or(false);
         let mut image = State {
             live_files: self.durable_files.clone(),
             ..State::default()
         };
         for change in self.directory_changes.iter().filter(|_| next_survives()) {
             match change {
-                DirectoryChange::Create(path, id) => {
-                    image.live_files.insert(path.clone(), *id);
+                DirectoryChange::Create(path, content_id) => {
+                    image.live_files.insert(path.clone(), *content_id);
                 }
-                DirectoryChange::Rename(from, to, id) => {
+                DirectoryChange::Rename(from, to, content_id) => {
                     image.live_files.remove(from);
-                    image.live_files.insert(to.clone(), *id);
+                    image.live_files.insert(to.clone(), *content_id);
                 }
                 DirectoryChange::Remove(path) => {
                     image.live_files.remove(path);
@@ -309,9 +310,12 @@ impl State {
         self.faults.write_count += 1;
         let write_number = self.faults.write_count;
         let length = self.contents[content_id].live_bytes.len();
-        let other_files = self.live_files.values().filter(|id| **id != content_id);
+        let other_files = self
+            .live_files
+            .values()
+            .filter(|other_id| **other_id != content_id);
         let other_bytes: usize = other_files
-            .map(|id| self.contents[*id].live_bytes.len())
+            .map(|other_id| self.contents[*other_id].live_bytes.len())
             .sum();
         let required_bytes = (other_bytes + end.max(length)) as u64;
         let is_full = self
@@ -355,12 +359,13 @@ impl FileSystem for FaultyDisk {
             .live_files
             .keys()
             .filter(|file| file.parent() == Some(dir));
-        let name = |file: &PathBuf| file.file_name().unwrap().to_string_lossy().into_owned();
-        let names: Vec<_> = paths.map(name).collect();
-        if names.is_empty() && !state.directories.contains(dir) {
+        let file_name_of =
+            |file: &PathBuf| file.file_name().unwrap().to_string_lossy().into_owned();
+        let file_names: Vec<_> = paths.map(file_name_of).collect();
+        if file_names.is_empty() && !state.directories.contains(dir) {
             return Err(no_such_file());
         }
-        Ok(names)
+        Ok(file_names)
     }
 
     fn read(&self, file: &Path, limit: u64) -> io::Result<Vec<u8>> {
@@ -369,8 +374,8 @@ impl FileSystem for FaultyDisk {
         if state.faults.unreadable_file.as_deref() == Some(file) {
             return Err(io::Error::other("a bad sector"));
         }
-        let id = state.live_files.get(file).ok_or_else(no_such_file)?;
-        let bytes = &state.contents[*id].live_bytes;
+        let content_id = state.live_files.get(file).ok_or_else(no_such_file)?;
+        let bytes = &state.contents[*content_id].live_bytes;
         if bytes.len() as u64 > limit {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
@@ -386,40 +391,44 @@ impl FileSystem for FaultyDisk {
             let lengths = state
                 .live_files
                 .values()
-                .map(|id| state.contents[*id].live_bytes.len());
+                .map(|content_id| state.contents[*content_id].live_bytes.len());
             if lengths.sum::<usize>() as u64 + needed_bytes > capacity {
                 return Err(io::ErrorKind::StorageFull.into());
             }
         }
         state.contents.push(Content::default());
-        let id = state.contents.len() - 1;
-        state.live_files.insert(file.to_owned(), id);
+        let content_id = state.contents.len() - 1;
+        state.live_files.insert(file.to_owned(), content_id);
         state
             .directory_changes
-            .push(DirectoryChange::Create(file.to_owned(), id));
+            .push(DirectoryChange::Create(file.to_owned(), content_id));
         drop(state);
-        Ok(Box::new(FaultyFile(self.clone(), id, None)))
+        Ok(Box::new(FaultyFile(self.clone(), content_id, None)))
     }
 
     fn open(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
         let mut state = self.state();
         state.begin_operation(Operation::Open)?;
-        let id = *state.live_files.get(file).ok_or_else(no_such_file)?;
-        Ok(Box::new(FaultyFile(self.clone(), id, None)))
+        let content_id = *state.live_files.get(file).ok_or_else(no_such_file)?;
+        Ok(Box::new(FaultyFile(self.clone(), content_id, None)))
     }
 
     fn open_direct(&self, file: &Path) -> Option<Box<dyn LogFile>> {
         let state = self.state();
-        let (id, alignment) = (*state.live_files.get(file)?, state.direct_alignment?);
-        Some(Box::new(FaultyFile(self.clone(), id, Some(alignment))))
+        let (content_id, alignment) = (*state.live_files.get(file)?, state.direct_alignment?);
+        Some(Box::new(FaultyFile(
+            self.clone(),
+            content_id,
+            Some(alignment),
+        )))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state();
         state.begin_operation(Operation::Rename)?;
-        let id = state.live_files.remove(from).ok_or_else(no_such_file)?;
-        state.live_files.insert(to.to_owned(), id);
-        let change = DirectoryChange::Rename(from.to_owned(), to.to_owned(), id);
+        let content_id = state.live_files.remove(from).ok_or_else(no_such_file)?;
+        state.live_files.insert(to.to_owned(), content_id);
+        let change = DirectoryChange::Rename(from.to_owned(), to.to_owned(), content_id);
         state.directory_changes.push(change);
         Ok(())
     }
@@ -482,10 +491,10 @@ impl LogFile for FaultyFile {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
         let state = self.0.state();
         let live_bytes = &state.contents[self.1].live_bytes;
-        let remaining = live_bytes.get(offset as usize..).unwrap_or_default();
-        let count = remaining.len().min(bytes.len());
-        bytes[..count].copy_from_slice(&remaining[..count]);
-        Ok(count)
+        let remaining_bytes = live_bytes.get(offset as usize..).unwrap_or_default();
+        let read_len = remaining_bytes.len().min(bytes.len());
+        bytes[..read_len].copy_from_slice(&remaining_bytes[..read_len]);
+        Ok(read_len)
     }
 
     fn length(&self) -> io::Result<u64> {
@@ -495,23 +504,23 @@ impl LogFile for FaultyFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
         let mut state = self.0.state();
         if let Some(alignment) = self.2 {
-            let aligned_values = [offset as usize, bytes.len(), bytes.as_ptr().addr()];
-            if aligned_values.iter().any(|value| value % alignment != 0) {
+            let values_to_align = [offset as usize, bytes.len(), bytes.as_ptr().addr()];
+            if values_to_align.iter().any(|value| value % alignment != 0) {
                 return Err(io::ErrorKind::InvalidInput.into());
             }
-            state.direct_writes += 1;
+            state.direct_write_count += 1;
         }
         state.begin_operation(Operation::Write)?;
         state.check_space(self.1, offset as usize + bytes.len())?;
-        let mut count = bytes
+        let mut write_len = bytes
             .len()
             .min(state.faults.write_bytes_max.unwrap_or(usize::MAX));
         if state.faults.full_at_write == Some(state.faults.write_count + 1) {
-            count = count.min(bytes.len() / 2 + 1);
+            write_len = write_len.min(bytes.len() / 2 + 1);
         }
         let content = &mut state.contents[self.1];
         let mut start = offset as usize;
-        let end = start + count;
+        let end = start + write_len;
         while start < end {
             let part_end = ((start / SECTOR_BYTES + 1) * SECTOR_BYTES).min(end);
             let part = &bytes[start - offset as usize..part_end - offset as usize];
@@ -525,7 +534,7 @@ impl LogFile for FaultyFile {
             overwrite(&mut content.live_bytes, start, part);
             start = part_end;
         }
-        Ok(count)
+        Ok(write_len)
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -5,7 +5,7 @@
 //! generator of whole files would hardly ever get past the first checksum.
 
 use crate::{
-    damaged_files::{multi_segment_log, small_segments},
+    damaged_files::{multi_segment_log, small_segment_options},
     faulty_disk::FaultyDisk,
     simulated::{crashed_log, dir, payload, segment_path, stopped_log, try_open},
     snapshots,
@@ -22,9 +22,9 @@ fn apply_edits(disk: &FaultyDisk, file: &Path, edits: &[u8]) {
             match edit[2] {
                 0 => bytes.truncate(offset),
                 1 => {
-                    let (from, to) = (offset / 64 * 512, offset % 64 * 512);
-                    if from.max(to) + 512 <= bytes.len() {
-                        bytes.copy_within(from..from + 512, to);
+                    let (source_offset, target_offset) = (offset / 64 * 512, offset % 64 * 512);
+                    if source_offset.max(target_offset) + 512 <= bytes.len() {
+                        bytes.copy_within(source_offset..source_offset + 512, target_offset);
                     }
                 }
                 mask => {
@@ -38,9 +38,9 @@ fn apply_edits(disk: &FaultyDisk, file: &Path, edits: &[u8]) {
 }
 
 /// Checks the inputs that are kept under `__fuzz__`.
-fn replay(name: &str, check: &dyn Fn(&[u8])) {
+fn replay(name: &str, check_input: &dyn Fn(&[u8])) {
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/wal/__fuzz__");
-    consensus_core::fuzz::replay(&format!("{directory}/{name}"), check);
+    consensus_core::fuzz::replay(&format!("{directory}/{name}"), check_input);
 }
 
 #[test]
@@ -48,24 +48,24 @@ fn any_edits_of_a_log_are_detected_or_harmless() {
     let images = [
         crashed_log(),
         stopped_log(),
-        multi_segment_log(small_segments(), 6),
+        multi_segment_log(small_segment_options(), 6),
     ];
-    let check = |input: &[u8]| {
+    let check_input = |input: &[u8]| {
         let Some((selector, edits)) = input.split_first() else {
             return;
         };
         let disk = images[usize::from(*selector) % 3].copy();
         let file = match selector % 5 {
             0 => dir().join("identity"),
-            number => segment_path(u64::from(number)),
+            segment_number => segment_path(u64::from(segment_number)),
         };
         if disk.paths().contains(&file) {
             apply_edits(&disk, &file, edits);
         }
         let inspect_result = inspect_on(&disk, dir());
-        let locations = places_on(&disk, dir());
+        let locations_result = places_on(&disk, dir());
         let is_intact = inspect_result.is_ok_and(|inspection| inspection.problem.is_none());
-        assert_eq!(locations.is_ok(), is_intact);
+        assert_eq!(locations_result.is_ok(), is_intact);
         let Ok(opened) = try_open(&disk, &Reports::default()) else {
             assert!(
                 !is_intact,
@@ -78,8 +78,8 @@ fn any_edits_of_a_log_are_detected_or_harmless() {
             assert!(bytes == payload(lsn), "record {lsn} was made up");
         }
     };
-    replay("log_edits", &check);
-    bolero::check!(name = "log_edits").for_each(check);
+    replay("log_edits", &check_input);
+    bolero::check!(name = "log_edits").for_each(check_input);
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn any_edits_of_a_snapshot_are_detected_or_harmless() {
     let image = FaultyDisk::default();
     snapshots::store_snapshot(&image, 5);
     let file = snapshots::first_file(&image);
-    let check = |edits: &[u8]| {
+    let check_input = |edits: &[u8]| {
         let disk = image.copy();
         apply_edits(&disk, &file, edits);
         let store = snapshots::open_store(&disk);
@@ -98,6 +98,6 @@ fn any_edits_of_a_snapshot_are_detected_or_harmless() {
             }
         }
     };
-    replay("snapshot_edits", &check);
-    bolero::check!(name = "snapshot_edits").for_each(check);
+    replay("snapshot_edits", &check_input);
+    bolero::check!(name = "snapshot_edits").for_each(check_input);
 }

@@ -16,8 +16,8 @@ use tempfile::TempDir;
 
 fn assert_records(records: &GroupRecords, lsns: RangeInclusive<u64>) {
     let records: Vec<_> = records.iter().collect::<Result<_, _>>().unwrap();
-    let expected: Vec<_> = lsns.map(|lsn| (lsn, payload(lsn))).collect();
-    assert!(contents(&records) == expected);
+    let expected_records: Vec<_> = lsns.map(|lsn| (lsn, payload(lsn))).collect();
+    assert!(contents(&records) == expected_records);
 }
 
 #[test]
@@ -39,12 +39,22 @@ fn records_are_read_back_across_segments_and_restarts_until_they_are_released() 
     drop(opened);
 
     for (bytes_max, is_on_disk) in [(2_000, true), (1 << 20, false)] {
-        let (files, reports) = (Arc::new(disk.clone()), Reports::default());
-        let (_opened, records) =
-            Wal::open_within(files, dir(), IDENTITY, test_options(), reports, bytes_max).unwrap();
-        assert_eq!(records[&GROUP].is_on_disk(), is_on_disk);
-        assert_records(&records[&GROUP], 18..=40);
-        assert!(!records[&other_group].is_on_disk() && records[&other_group].iter().count() == 40);
+        let (file_system, reports) = (Arc::new(disk.clone()), Reports::default());
+        let (_opened, records_by_group) = Wal::open_within(
+            file_system,
+            dir(),
+            IDENTITY,
+            test_options(),
+            reports,
+            bytes_max,
+        )
+        .unwrap();
+        assert_eq!(records_by_group[&GROUP].is_on_disk(), is_on_disk);
+        assert_records(&records_by_group[&GROUP], 18..=40);
+        assert!(
+            !records_by_group[&other_group].is_on_disk()
+                && records_by_group[&other_group].iter().count() == 40
+        );
     }
 }
 
@@ -60,6 +70,6 @@ fn a_record_that_was_corrupted_after_the_start_is_not_read_back() {
     file.write_all_at(&[0], location.offset).unwrap();
     let result = opened.wal.reader().unwrap().read(GROUP, Lsn(2));
     let error = result.unwrap_err().to_string();
-    let names_file = error.contains(&*location.file.to_string_lossy());
-    assert!(names_file && error.contains("checksum"), "{error}");
+    let mentions_file = error.contains(&*location.file.to_string_lossy());
+    assert!(mentions_file && error.contains("checksum"), "{error}");
 }

@@ -54,10 +54,12 @@ fn an_acknowledged_record_survives_a_restart() {
     .unwrap();
     assert_eq!((opened.boot, opened.disk), (Boot(2), disk_id));
     let (own_records, other_group_records) = opened.records.split_at(4);
-    let expected: [&[u8]; 4] = [b"one", b"two", b"", b"four"];
+    let expected_payloads: [&[u8]; 4] = [b"one", b"two", b"", b"four"];
     assert_eq!(
         contents(own_records),
-        (1..).zip(expected.map(<[u8]>::to_vec)).collect::<Vec<_>>()
+        (1..)
+            .zip(expected_payloads.map(<[u8]>::to_vec))
+            .collect::<Vec<_>>()
     );
     assert_eq!(contents(other_group_records), [(1, b"other".to_vec())]);
     assert_eq!(opened.durable(GROUP), Lsn(4));
@@ -98,31 +100,33 @@ fn an_empty_directory_is_never_formatted_implicitly() {
 #[test]
 fn directories_and_files_are_readable_only_by_their_owner() {
     let directory = TempDir::new().unwrap();
-    let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
+    let mode_of = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     std::fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).unwrap();
     let data_dir = directory.path().join("node/data");
     format(&data_dir, IDENTITY).unwrap();
     let reports = Reports::default();
     let mut opened = Wal::open(&data_dir, IDENTITY, Options::default(), reports.clone()).unwrap();
     append_and_wait(&mut opened.wal, &reports, 1, b"a password");
-    let snapshots = SnapshotStore::open(
+    let open_result = SnapshotStore::open(
         Arc::new(RealFileSystem),
         &data_dir.join("s"),
         IDENTITY.cluster,
     );
-    let stored = snapshots.unwrap().keep(&manifest(1), chunks(1).into_iter());
-    stored.unwrap();
+    let store_result = open_result
+        .unwrap()
+        .keep(&manifest(1), chunks(1).into_iter());
+    store_result.unwrap();
     drop(opened);
-    assert_eq!(mode(directory.path()), 0o755);
+    assert_eq!(mode_of(directory.path()), 0o755);
     let (mut dirs, mut file_count) = (vec![directory.path().join("node")], 0);
     while let Some(dir) = dirs.pop() {
-        assert_eq!(mode(&dir), 0o700, "{}", dir.display());
+        assert_eq!(mode_of(&dir), 0o700, "{}", dir.display());
         for entry in std::fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 dirs.push(path);
             } else {
-                assert_eq!(mode(&path), 0o600, "{}", path.display());
+                assert_eq!(mode_of(&path), 0o600, "{}", path.display());
                 file_count += 1;
             }
         }
@@ -137,10 +141,10 @@ fn directories_and_files_are_readable_only_by_their_owner() {
 fn a_non_empty_directory_is_not_formatted() {
     let directory = TempDir::new().unwrap();
     format(directory.path(), IDENTITY).unwrap();
-    let reformatted = format(directory.path(), IDENTITY);
+    let format_result = format(directory.path(), IDENTITY);
     assert!(
-        matches!(reformatted, Err(FormatError::NotEmpty { .. })),
-        "{reformatted:?}"
+        matches!(format_result, Err(FormatError::NotEmpty { .. })),
+        "{format_result:?}"
     );
 }
 
@@ -195,16 +199,16 @@ fn an_open_log_cannot_be_opened_again() {
 fn a_sparse_reserve_is_reallocated() {
     let directory = TempDir::new().unwrap();
     format(directory.path(), IDENTITY).unwrap();
-    let start = || {
-        let opened = Wal::open(
+    let open_and_close = || {
+        let open_result = Wal::open(
             directory.path(),
             IDENTITY,
             test_options(),
             Reports::default(),
         );
-        drop(opened.unwrap());
+        drop(open_result.unwrap());
     };
-    start();
+    open_and_close();
     let reserve_path = directory.path().join("reserve");
     let metadata = || std::fs::metadata(&reserve_path).unwrap();
     let is_allocated = |metadata: &Metadata| metadata.blocks() * 512 >= metadata.len();
@@ -212,7 +216,7 @@ fn a_sparse_reserve_is_reallocated() {
     std::fs::remove_file(&reserve_path).unwrap();
     let sparse_copy = File::create(&reserve_path).unwrap();
     sparse_copy.set_len(metadata_before.len()).unwrap();
-    start();
+    open_and_close();
     let metadata_after = metadata();
     assert_eq!(metadata_after.len(), metadata_before.len());
     // Some file systems do not preallocate.
@@ -275,13 +279,13 @@ fn another_node_does_not_open_the_log() {
         node: NodeId(4),
         ..IDENTITY
     };
-    let opened = Wal::open(
+    let open_result = Wal::open(
         directory.path(),
         other_identity,
         Options::default(),
         Reports::default(),
     );
-    let Err(OpenError::Foreign { what, .. }) = opened else {
+    let Err(OpenError::Foreign { what, .. }) = open_result else {
         panic!("opened another node's log");
     };
     assert_eq!(what, "node");
@@ -307,16 +311,16 @@ fn a_backup_that_was_replaced_is_not_read_as_the_one_that_was_verified() {
     // The same chunk sizes as the first.
     store_snapshot(3, chunks(3));
     let first_backup = Backup::verify(&snapshot_path(1)).unwrap();
-    let read = || {
+    let read_backup = || {
         first_backup
             .chunks()
             .unwrap()
             .collect::<Result<Vec<_>, _>>()
     };
-    assert_eq!(read().unwrap(), chunks(1));
+    assert_eq!(read_backup().unwrap(), chunks(1));
     for later_index in [2, 3] {
         std::fs::rename(snapshot_path(later_index), first_backup.file()).unwrap();
-        let error = read().expect_err("it is another state");
+        let error = read_backup().expect_err("it is another state");
         assert!(error.to_string().contains("changed"), "{error}");
     }
 }
@@ -344,31 +348,31 @@ fn a_log_fails_when_its_directory_is_deleted_moved_or_replaced() {
     let rename =
         |data_dir: &Path| std::fs::rename(data_dir, data_dir.with_extension("old")).unwrap();
     let replace_with_copy = |data_dir: &Path| {
-        let copy = data_dir.with_extension("copy");
-        std::fs::create_dir(&copy).unwrap();
+        let copy_dir = data_dir.with_extension("copy");
+        std::fs::create_dir(&copy_dir).unwrap();
         for entry in std::fs::read_dir(data_dir).unwrap().map(Result::unwrap) {
-            std::fs::copy(entry.path(), copy.join(entry.file_name())).unwrap();
+            std::fs::copy(entry.path(), copy_dir.join(entry.file_name())).unwrap();
         }
         rename(data_dir);
-        std::fs::rename(copy, data_dir).unwrap();
+        std::fs::rename(copy_dir, data_dir).unwrap();
     };
-    let mistakes: [&dyn Fn(&Path); 3] = [&delete, &rename, &replace_with_copy];
+    let displacements: [&dyn Fn(&Path); 3] = [&delete, &rename, &replace_with_copy];
     let directory = TempDir::new().unwrap();
     let options = Options {
         segment_bytes: 64 << 10,
         ..Options::default()
     };
     let mut logs = Vec::new();
-    for (mistake_index, mistake) in mistakes.into_iter().enumerate() {
+    for (displacement_index, displace_dir) in displacements.into_iter().enumerate() {
         for needs_new_segment in [false, true] {
             let data_dir = directory
                 .path()
-                .join(format!("{mistake_index}-{needs_new_segment}"));
+                .join(format!("{displacement_index}-{needs_new_segment}"));
             format(&data_dir, IDENTITY).unwrap();
             let reports = Reports::default();
             let mut opened = Wal::open(&data_dir, IDENTITY, options, reports.clone()).unwrap();
             append_and_wait(&mut opened.wal, &reports, 1, b"before");
-            mistake(&data_dir);
+            displace_dir(&data_dir);
             if needs_new_segment {
                 opened.wal.append(record(2, &[7; 100 << 10]));
             }

@@ -45,13 +45,13 @@ impl Registers {
         registers
     }
 
-    fn put(&mut self, bytes: &[u8]) {
+    fn append_record(&mut self, bytes: &[u8]) {
         self.last_lsn += 1;
         append_and_wait(&mut self.opened.wal, &self.reports, self.last_lsn, bytes);
     }
 
     fn write(&mut self, register: usize) {
-        self.put(&[7; 1024]);
+        self.append_record(&[7; 1024]);
         self.newest_lsns[register] = self.last_lsn;
     }
 
@@ -67,8 +67,8 @@ impl Registers {
         }
         self.opened.wal.release(GROUP, reclaim_before);
         // The release is processed when the next batch is written.
-        self.put(b"traffic");
-        self.put(b"traffic");
+        self.append_record(b"traffic");
+        self.append_record(b"traffic");
         true
     }
 }
@@ -116,7 +116,7 @@ fn a_full_disk_still_requests_a_reclaim() {
     while registers.reclaim() {}
     set_faults(&disk, |faults| faults.files_cannot_grow = true);
     while registers.reports.current().disk_full_reports.is_empty() {
-        registers.put(b"traffic");
+        registers.append_record(b"traffic");
     }
     assert!(registers.opened.wal.reclaim(GROUP).is_some());
     set_faults(&disk, |_| {});
@@ -135,31 +135,31 @@ fn no_crash_loses_records_that_are_rewritten_or_brings_the_old_ones_back() {
     assert!(opened.wal.write_anew(rewritten_batch));
     reports.wait_durable(6);
     drop(opened);
-    let (mut old_count, mut new_count) = (0, 0);
+    let (mut old_image_count, mut new_image_count) = (0, 0);
     for state in disk.history() {
-        let pending_count = state.pending_changes();
+        let pending_count = state.pending_change_count();
         assert!(
             pending_count <= 12,
             "{pending_count} pending changes are too many"
         );
         for survivor_mask in 0..1_u64 << pending_count {
             let opened = try_open(&state.crash(survivor_mask), &Reports::default()).unwrap();
-            let (lsns, recovered): (Vec<_>, Vec<_>) = opened
+            let (lsns, recovered_payloads): (Vec<_>, Vec<_>) = opened
                 .records
                 .iter()
                 .map(|record| (record.lsn.0, record.bytes.to_vec()))
                 .unzip();
-            assert_eq!(recovered, records);
+            assert_eq!(recovered_payloads, records);
             match &lsns[..] {
-                [1, 2, 3] if state.acknowledged_lsn == 3 => old_count += 1,
-                [4, 5, 6] => new_count += 1,
+                [1, 2, 3] if state.acknowledged_lsn == 3 => old_image_count += 1,
+                [4, 5, 6] => new_image_count += 1,
                 _ => panic!("{lsns:?}, {} acknowledged", state.acknowledged_lsn),
             }
         }
     }
     assert!(
-        old_count > 0 && new_count > 0,
-        "{old_count} crashes before, {new_count} after"
+        old_image_count > 0 && new_image_count > 0,
+        "{old_image_count} crashes before, {new_image_count} after"
     );
 }
 
@@ -189,13 +189,16 @@ fn the_log_is_short_again_when_the_records_of_a_silent_group_are_rewritten() {
 
     // The other group exceeds the limit, which does not affect this one.
     let last_lsns = BTreeMap::from([(IDLE_GROUP, Lsn(2)), (GROUP, Lsn(1))]);
-    let read = |bytes_max| {
-        let mut groups = read_short_groups(&disk, dir(), &last_lsns, bytes_max).unwrap();
-        assert_eq!((groups.len(), groups.remove(&GROUP)), (2, Some(None)));
-        groups.remove(&IDLE_GROUP).flatten()
+    let read_idle_group = |bytes_max| {
+        let mut records_by_group = read_short_groups(&disk, dir(), &last_lsns, bytes_max).unwrap();
+        assert_eq!(
+            (records_by_group.len(), records_by_group.remove(&GROUP)),
+            (2, Some(None))
+        );
+        records_by_group.remove(&IDLE_GROUP).flatten()
     };
-    assert_eq!((read(0), read(2)), (None, None));
-    let records = read(3).expect("three bytes");
+    assert_eq!((read_idle_group(0), read_idle_group(2)), (None, None));
+    let records = read_idle_group(3).expect("three bytes");
     let mut rewritten_batch = batch(IDLE_GROUP, 3, &[]);
     for record in &records {
         rewritten_batch.push(|out| out.extend_from_slice(&record.bytes));
@@ -205,7 +208,10 @@ fn the_log_is_short_again_when_the_records_of_a_silent_group_are_rewritten() {
         opened.wal.reclaim(IDLE_GROUP).is_none()
     });
     write_until(&mut opened, &|_| !disk.paths().contains(&segment_path(1)));
-    let recovered = read_group(&disk, dir(), IDLE_GROUP, Lsn(4)).unwrap();
-    let recovered: Vec<_> = recovered.iter().map(|r| (r.lsn.0, &r.bytes[..])).collect();
-    assert_eq!(recovered, [(3, &b"a"[..]), (4, b"bc")]);
+    let recovered_records = read_group(&disk, dir(), IDLE_GROUP, Lsn(4)).unwrap();
+    let recovered_records: Vec<_> = recovered_records
+        .iter()
+        .map(|r| (r.lsn.0, &r.bytes[..]))
+        .collect();
+    assert_eq!(recovered_records, [(3, &b"a"[..]), (4, b"bc")]);
 }

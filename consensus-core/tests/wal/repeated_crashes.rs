@@ -2,7 +2,7 @@
 //! rewritten.
 
 use crate::{
-    damaged_files::{expect_damage, multi_segment_log, small_segments},
+    damaged_files::{expect_damage, multi_segment_log, small_segment_options},
     exhaustive::check_every_crash,
     faults::set_faults,
     faulty_disk::FaultyDisk,
@@ -33,13 +33,13 @@ fn st_02_a_second_crash_while_a_torn_tail_is_cut_loses_nothing() {
     append_range(&mut opened, &reports, 2..=2);
     let (mut torn_count, mut image_count) = (0, 0);
     for state in disk.history() {
-        for survivor_mask in 0..1_u64 << state.pending_changes() {
+        for survivor_mask in 0..1_u64 << state.pending_change_count() {
             let image = state.crash(survivor_mask);
-            let probe = try_open(&image.copy(), &Reports::default()).unwrap();
-            if probe.report.torn.is_none() {
+            let opened_copy = try_open(&image.copy(), &Reports::default()).unwrap();
+            if opened_copy.report.torn.is_none() {
                 continue;
             }
-            drop(probe);
+            drop(opened_copy);
             torn_count += 1;
             image_count += crash_again(&image, state.acknowledged_lsn);
         }
@@ -113,7 +113,7 @@ fn lose_power(
         .into_iter()
         .map(|state| (state, Lsn(acknowledged_lsn)));
     for (state, required_lsn) in states_during_open.chain([(state_after_open, reported_lsn)]) {
-        for survivor_mask in 0..1_u64 << state.pending_changes() {
+        for survivor_mask in 0..1_u64 << state.pending_change_count() {
             let image = state.crash(survivor_mask);
             let reopened = open_with(&image, &Reports::default(), options)
                 .unwrap_or_else(|error| panic!("kept {survivor_mask:b}: {error}"));
@@ -121,11 +121,11 @@ fn lose_power(
                 reopened.durable(GROUP) >= required_lsn,
                 "kept {survivor_mask:b}: lost {required_lsn}"
             );
-            let recovered = contents(&reopened.records);
+            let recovered_records = contents(&reopened.records);
             assert!(
-                recovered
+                recovered_records
                     .iter()
-                    .all(|(lsn, recovered)| *recovered == payload_of(*lsn))
+                    .all(|(lsn, bytes)| *bytes == payload_of(*lsn))
             );
             image_count += 1;
         }
@@ -162,7 +162,7 @@ fn s10_writes_of_any_length_are_continued() {
 /// The log cannot know whether the lost record still mattered.
 #[test]
 fn s3_corruption_in_a_released_record_is_reported_too() {
-    let image = multi_segment_log(small_segments(), 7);
+    let image = multi_segment_log(small_segment_options(), 7);
     let (mut opened, reports) = open(&image);
     // The segment of records 3 and 4 stays: 4 is still needed.
     opened.wal.release(GROUP, Lsn(4));
@@ -218,28 +218,28 @@ fn large_records_among_small_ones_are_one_group() {
         segment_bytes: 1 << 20,
         ..test_options()
     };
-    for full_write in [None, Some(3), Some(5)] {
+    for full_at_write in [None, Some(3), Some(5)] {
         let disk = formatted_disk();
         let reports = Reports::default();
         let mut opened = open_with(&disk, &reports, options).unwrap();
         // While one sync is stalled, all other records gather for the next group.
         disk.set_stalled(true);
         append_each(&mut opened.wal, &[vec![7]], 1);
-        eventually("written", || disk.state().pending_changes() > 0);
+        eventually("written", || disk.state().pending_change_count() > 0);
         let records: Vec<_> = (1..=sizes.len()).map(payload_of).collect();
         append_each(&mut opened.wal, &records, 2);
-        set_faults(&disk, |faults| faults.full_at_write = full_write);
+        set_faults(&disk, |faults| faults.full_at_write = full_at_write);
         disk.set_stalled(false);
         reports.wait_durable(1 + sizes.len() as u64);
         let image = disk.state().crash(0);
         drop(opened);
-        let recovered = contents(
+        let recovered_records = contents(
             &open_with(&image, &Reports::default(), options)
                 .unwrap()
                 .records,
         );
-        assert_eq!(recovered.len(), 7);
-        assert!((2..).zip(records).eq(recovered.into_iter().skip(1)));
+        assert_eq!(recovered_records.len(), 7);
+        assert!((2..).zip(records).eq(recovered_records.into_iter().skip(1)));
 
         let disk = disk.copy();
         let locations = places_on(&disk, dir()).unwrap();

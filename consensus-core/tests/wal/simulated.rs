@@ -42,8 +42,8 @@ impl Completion for AckRecorder {
     fn failed(&self, failure: DiskFailure) {
         self.1.failed(failure);
     }
-    fn full(&self, full: bool) {
-        self.1.full(full);
+    fn full(&self, is_full: bool) {
+        self.1.full(is_full);
     }
     fn undeleted(&self, file: &str, reason: &str) {
         self.1.undeleted(file, reason);
@@ -108,16 +108,19 @@ pub(crate) fn stopped_log() -> FaultyDisk {
 pub(crate) fn recovered_count(disk: &FaultyDisk) -> Result<u64, OpenError> {
     let opened = try_open(disk, &Reports::default())?;
     assert!(opened.boot > Boot(0));
-    let recovered = contents(&opened.records);
-    let count = recovered.len() as u64;
-    let expected: Vec<_> = (1..=count).map(|lsn| (lsn, payload(lsn))).collect();
-    assert!(recovered == expected, "other records than were written");
-    Ok(count)
+    let recovered_records = contents(&opened.records);
+    let record_count = recovered_records.len() as u64;
+    let expected_records: Vec<_> = (1..=record_count).map(|lsn| (lsn, payload(lsn))).collect();
+    assert!(
+        recovered_records == expected_records,
+        "other records than were written"
+    );
+    Ok(record_count)
 }
 
-/// The offset of each write group, including seals, in segment `number`.
-pub(crate) fn group_offsets(disk: &FaultyDisk, number: u64) -> Vec<usize> {
-    let bytes = disk.bytes(&segment_path(number));
+/// The offset of each write group, including seals, in segment `segment_number`.
+pub(crate) fn group_offsets(disk: &FaultyDisk, segment_number: u64) -> Vec<usize> {
+    let bytes = disk.bytes(&segment_path(segment_number));
     (0..bytes.len())
         .step_by(512)
         .filter(|offset| bytes.get(offset + 4..offset + 8) == Some(b"grp\x01"))

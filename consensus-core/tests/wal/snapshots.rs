@@ -43,8 +43,8 @@ pub(crate) fn open_store(disk: &FaultyDisk) -> SnapshotStore {
 }
 
 pub(crate) fn store_snapshot(disk: &FaultyDisk, index: u64) -> Manifest {
-    let stored = open_store(disk).keep(&manifest(index), chunks(index).into_iter());
-    stored.expect("there is room")
+    let store_result = open_store(disk).keep(&manifest(index), chunks(index).into_iter());
+    store_result.expect("there is room")
 }
 
 pub(crate) fn read(store: &SnapshotStore, index: u64) -> Result<Vec<Bytes>, SnapshotError> {
@@ -60,9 +60,9 @@ fn a_stored_snapshot_round_trips() {
     let disk = FaultyDisk::default();
     let manifest = store_snapshot(&disk, 5);
     assert_eq!(manifest.size, disk.bytes(&first_file(&disk)).len() as u64);
-    let reopened = open_store(&disk.copy());
-    assert_eq!(reopened.manifests(), [manifest]);
-    assert_eq!(read(&reopened, 5).unwrap(), chunks(5));
+    let reopened_store = open_store(&disk.copy());
+    assert_eq!(reopened_store.manifests(), [manifest]);
+    assert_eq!(read(&reopened_store, 5).unwrap(), chunks(5));
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn rf82_a_crash_anywhere_in_a_write_leaves_the_one_before() {
     let mut crash_count = 0;
     for state in disk.history() {
         let was_reported = state.acknowledged_lsn > 0;
-        let pending_count = state.pending_changes();
+        let pending_count = state.pending_change_count();
         assert!(
             pending_count <= 12,
             "{pending_count} pending changes are too many to try"
@@ -99,7 +99,7 @@ fn rf82_a_crash_anywhere_in_a_write_leaves_the_one_before() {
             let store = open_store(&disk);
             assert_eq!(read(&store, 5).unwrap(), chunks(5));
             match read(&store, 9) {
-                Ok(actual) => assert_eq!(actual, chunks(9)),
+                Ok(read_chunks) => assert_eq!(read_chunks, chunks(9)),
                 Err(error) => {
                     assert!(matches!(error, SnapshotError::Missing { .. }), "{error}");
                     assert!(!was_reported, "a reported snapshot is gone");
@@ -176,12 +176,12 @@ fn a_state_that_panics_while_it_is_read_leaves_nothing_behind() {
     store_snapshot(&disk, 5);
     let (store, paths_before) = (open_store(&disk), disk.paths());
     let large_chunk = Bytes::from(vec![1; 3 << 20]);
-    let panicking_chunks = (0..2).map(|piece| match piece {
+    let panicking_chunks = (0..2).map(|chunk_index| match chunk_index {
         0 => large_chunk.clone(),
         _ => panic!("the state cannot be read"),
     });
-    let keep = AssertUnwindSafe(|| store.keep(&manifest(9), panicking_chunks));
-    assert!(catch_unwind(keep).is_err());
+    let store_panicking_snapshot = AssertUnwindSafe(|| store.keep(&manifest(9), panicking_chunks));
+    assert!(catch_unwind(store_panicking_snapshot).is_err());
     assert_eq!(disk.paths(), paths_before);
 }
 
@@ -237,61 +237,69 @@ fn a_snapshot_is_deleted_when_the_log_depends_on_a_newer_one_and_it_has_no_reade
 fn a_second_snapshot_at_the_current_index_is_deleted() {
     let disk = FaultyDisk::default();
     let store = open_store(&disk);
-    let received = Manifest {
+    let received_manifest = Manifest {
         id: SnapshotId(8 << 64 | 5),
         ..manifest(5)
     };
-    let [_, current, unrecorded] = [manifest(5), received, manifest(9)]
+    let [_, current_manifest, unrecorded_manifest] = [manifest(5), received_manifest, manifest(9)]
         .map(|manifest| store.keep(&manifest, chunks(5).into_iter()).unwrap());
-    store.retire_orphans(Some(current.id), Index(9)).unwrap();
-    assert_eq!(store.manifests(), [current, unrecorded]);
+    store
+        .retire_orphans(Some(current_manifest.id), Index(9))
+        .unwrap();
+    assert_eq!(store.manifests(), [current_manifest, unrecorded_manifest]);
     assert_eq!(disk.paths().len(), 2);
 }
 
 #[test]
 fn a_received_snapshot_is_deleted_once_the_log_has_overtaken_it() {
     let disk = FaultyDisk::default();
-    let [current, received] = [5, 9].map(|index| store_snapshot(&disk, index));
+    let [current_manifest, received_manifest] = [5, 9].map(|index| store_snapshot(&disk, index));
     let store = open_store(&disk);
     assert!(
-        store.receive(&received).unwrap().is_none(),
+        store.receive(&received_manifest).unwrap().is_none(),
         "the file is already there"
     );
-    store.retire_orphans(Some(current.id), Index(8)).unwrap();
+    store
+        .retire_orphans(Some(current_manifest.id), Index(8))
+        .unwrap();
     assert_eq!(store.manifests().len(), 2);
-    store.retire_orphans(Some(current.id), Index(9)).unwrap();
-    assert_eq!(store.manifests(), [current]);
+    store
+        .retire_orphans(Some(current_manifest.id), Index(9))
+        .unwrap();
+    assert_eq!(store.manifests(), [current_manifest]);
 }
 
 /// Regression: the snapshot of a deposed leader kept its space until the node restarted.
 #[test]
 fn a_received_snapshot_is_deleted_once_every_delivery_was_ignored() {
     let disk = FaultyDisk::default();
-    let [current, received] = [5, 9].map(|index| store_snapshot(&disk, index));
+    let [current_manifest, received_manifest] = [5, 9].map(|index| store_snapshot(&disk, index));
     let store = open_store(&disk);
     for _ in 0..2 {
-        assert!(store.receive(&received).unwrap().is_none());
+        assert!(store.receive(&received_manifest).unwrap().is_none());
     }
-    for remaining_files in [2, 1] {
-        store.mark_ignored(received.id);
-        store.retire_orphans(Some(current.id), Index(5)).unwrap();
-        assert_eq!(disk.paths().len(), remaining_files);
+    for remaining_file_count in [2, 1] {
+        store.mark_ignored(received_manifest.id);
+        store
+            .retire_orphans(Some(current_manifest.id), Index(5))
+            .unwrap();
+        assert_eq!(disk.paths().len(), remaining_file_count);
     }
-    assert_eq!(store.manifests(), [current]);
+    assert_eq!(store.manifests(), [current_manifest]);
 }
 
 #[test]
 fn an_ignored_snapshot_is_kept_until_another_one_arrives() {
     let disk = FaultyDisk::default();
-    let [current, ignored] = [5, 9].map(|index| store_snapshot(&disk, index));
+    let [current_manifest, ignored_manifest] = [5, 9].map(|index| store_snapshot(&disk, index));
     let store = open_store(&disk);
     for _ in 0..2 {
-        assert!(store.receive(&ignored).unwrap().is_none());
-        store.mark_ignored(ignored.id);
+        assert!(store.receive(&ignored_manifest).unwrap().is_none());
+        store.mark_ignored(ignored_manifest.id);
     }
     let next_manifest = store_snapshot(&FaultyDisk::default(), 12);
     assert!(store.receive(&next_manifest).unwrap().is_some());
-    assert_eq!(store.manifests(), [current]);
+    assert_eq!(store.manifests(), [current_manifest]);
 }
 
 /// A full ZFS cannot delete files, and a file on a network share may be in use.
@@ -330,17 +338,19 @@ fn a_snapshot_that_was_damaged_later_is_replaced_by_the_next_state() {
     assert!(matches!(error, SnapshotError::Damaged { .. }), "{error}");
     assert!(store.outgoing(manifest(5).id).is_err());
     // Another node had sent it, so the ids differ.
-    let duplicate = Manifest {
+    let duplicate_manifest = Manifest {
         id: SnapshotId(8 << 64 | 5),
         ..manifest(5)
     };
-    let stored = store.keep(&duplicate, chunks(5).into_iter()).unwrap();
-    assert_eq!(stored.id, manifest(5).id);
+    let stored_manifest = store
+        .keep(&duplicate_manifest, chunks(5).into_iter())
+        .unwrap();
+    assert_eq!(stored_manifest.id, manifest(5).id);
     // Other nodes tell the two apart by size, and so never resume a copy of the first with bytes of
     // the second.
-    assert_ne!(stored.size, first_manifest.size);
-    assert_eq!(stored.size, disk.bytes(&file).len() as u64);
-    assert_eq!(store.verify_again(stored.id), Ok(()));
+    assert_ne!(stored_manifest.size, first_manifest.size);
+    assert_eq!(stored_manifest.size, disk.bytes(&file).len() as u64);
+    assert_eq!(store.verify_again(stored_manifest.id), Ok(()));
     assert_eq!(read(&store, 5).unwrap(), chunks(5));
     assert_eq!(disk.paths(), [file]);
 }
@@ -357,16 +367,16 @@ fn a_damaged_snapshot_is_deleted_when_the_log_depends_on_a_newer_one() {
 }
 
 fn copy_into(
-    target: &SnapshotStore,
+    target_store: &SnapshotStore,
     manifest: &Manifest,
     bytes: &[u8],
 ) -> Result<(), SnapshotError> {
-    let mut incoming = target.receive(manifest)?.expect("it is not here yet");
+    let mut incoming = target_store.receive(manifest)?.expect("it is not here yet");
     for part in bytes.chunks(700) {
         incoming.write(part)?;
     }
     assert!(incoming.is_whole());
-    target.finish(incoming)
+    target_store.finish(incoming)
 }
 
 #[test]
@@ -374,11 +384,11 @@ fn a_received_snapshot_is_identical_and_not_received_twice() {
     let (source_disk, target_disk) = (FaultyDisk::default(), FaultyDisk::default());
     let manifest = store_snapshot(&source_disk, 5);
     let bytes = source_disk.bytes(&first_file(&source_disk));
-    let target = open_store(&target_disk);
-    copy_into(&target, &manifest, &bytes).unwrap();
-    assert_eq!(read(&target, 5).unwrap(), chunks(5));
+    let target_store = open_store(&target_disk);
+    copy_into(&target_store, &manifest, &bytes).unwrap();
+    assert_eq!(read(&target_store, 5).unwrap(), chunks(5));
     assert!(
-        target.receive(&manifest).unwrap().is_none(),
+        target_store.receive(&manifest).unwrap().is_none(),
         "twice is success"
     );
 }
@@ -388,19 +398,22 @@ fn a_copy_that_does_not_match_its_manifest_is_never_kept() {
     let (source_disk, target_disk) = (FaultyDisk::default(), FaultyDisk::default());
     let manifest = store_snapshot(&source_disk, 5);
     let mut bytes = source_disk.bytes(&first_file(&source_disk));
-    let target = open_store(&target_disk);
+    let target_store = open_store(&target_disk);
     bytes[60] ^= 1;
-    assert!(copy_into(&target, &manifest, &bytes).is_err());
+    assert!(copy_into(&target_store, &manifest, &bytes).is_err());
     bytes[60] ^= 1;
     let wrong_manifest = Manifest {
         index: Index(6),
         ..manifest.clone()
     };
-    assert!(copy_into(&target, &wrong_manifest, &bytes).is_err());
-    let mut oversized = target.receive(&manifest).unwrap().unwrap();
-    oversized.write(&bytes).unwrap();
-    assert!(oversized.write(b"!").is_err(), "more than was announced");
-    target.discard(oversized);
+    assert!(copy_into(&target_store, &wrong_manifest, &bytes).is_err());
+    let mut oversized_transfer = target_store.receive(&manifest).unwrap().unwrap();
+    oversized_transfer.write(&bytes).unwrap();
+    assert!(
+        oversized_transfer.write(b"!").is_err(),
+        "more than was announced"
+    );
+    target_store.discard(oversized_transfer);
     assert!(
         target_disk.paths().is_empty(),
         "nothing is left: {:?}",
@@ -434,13 +447,13 @@ fn a_snapshot_round_trips_on_real_files() {
 #[test]
 fn a_large_snapshot_is_verified_before_its_second_chunk_instead_of_on_opening() {
     let disk = FaultyDisk::default();
-    let state = vec![Bytes::from(vec![7; 1 << 20]); 5];
-    let stored = open_store(&disk).keep(&manifest(5), state.clone().into_iter());
+    let state_chunks = vec![Bytes::from(vec![7; 1 << 20]); 5];
+    let store_result = open_store(&disk).keep(&manifest(5), state_chunks.clone().into_iter());
     assert_eq!(
         open_store(&disk).manifests(),
-        [stored.expect("there is room")]
+        [store_result.expect("there is room")]
     );
-    assert!(read(&open_store(&disk), 5) == Ok(state));
+    assert!(read(&open_store(&disk), 5) == Ok(state_chunks));
 
     let file = first_file(&disk);
     disk.damage(&file, |bytes| bytes[9 << 19] ^= 1);
@@ -465,12 +478,12 @@ fn checkpoints_retire_a_full_snapshot_unless_it_is_retained() {
         id: SnapshotId::of_checkpoint(IDENTITY.node, Index(6)),
         ..manifest(6)
     };
-    let stored = store.keep(&checkpoint, chunks(6).into_iter());
-    stored.expect("there is room");
-    let retained = store.retain_full();
+    let store_result = store.keep(&checkpoint, chunks(6).into_iter());
+    store_result.expect("there is room");
+    let retention_guard = store.retain_full();
     assert_eq!(store.retire_before(checkpoint.id), Ok(1));
     assert_eq!(store.newest_self_contained(), Some(full_snapshot));
-    drop(retained);
+    drop(retention_guard);
     assert_eq!(store.retire_before(checkpoint.id), Ok(1));
     assert_eq!(store.newest_self_contained(), None);
     // Earlier releases read only format version 1.

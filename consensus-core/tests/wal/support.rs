@@ -39,8 +39,8 @@ impl ObservedReports {
 pub(crate) struct Reports(Arc<(Mutex<ObservedReports>, Condvar)>);
 
 impl Reports {
-    fn record(&self, change: impl FnOnce(&mut ObservedReports)) {
-        change(&mut self.0.0.lock().expect("no panic under the lock"));
+    fn record(&self, update_reports: impl FnOnce(&mut ObservedReports)) {
+        update_reports(&mut self.0.0.lock().expect("no panic under the lock"));
         self.0.1.notify_all();
     }
 
@@ -51,13 +51,16 @@ impl Reports {
         is_done: impl Fn(&ObservedReports) -> bool,
     ) -> ObservedReports {
         let observed = self.0.0.lock().expect("no panic under the lock");
-        let minute = Duration::from_secs(60);
+        let timeout = Duration::from_secs(60);
         let wait_result = self
             .0
             .1
-            .wait_timeout_while(observed, minute, |observed| !is_done(observed));
-        let (observed, timeout) = wait_result.expect("no panic under the lock");
-        assert!(!timeout.timed_out(), "never {description}: {observed:?}");
+            .wait_timeout_while(observed, timeout, |observed| !is_done(observed));
+        let (observed, timeout_result) = wait_result.expect("no panic under the lock");
+        assert!(
+            !timeout_result.timed_out(),
+            "never {description}: {observed:?}"
+        );
         observed.clone()
     }
 
@@ -84,8 +87,8 @@ impl Completion for Reports {
         self.record(|observed| observed.failure = Some(failure));
     }
 
-    fn full(&self, full: bool) {
-        self.record(|observed| observed.disk_full_reports.push(full));
+    fn full(&self, is_full: bool) {
+        self.record(|observed| observed.disk_full_reports.push(is_full));
     }
 
     fn undeleted(&self, file: &str, _: &str) {

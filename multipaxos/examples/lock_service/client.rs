@@ -8,14 +8,14 @@ use std::{error::Error, time::Duration};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// How long a call is retried before it fails.
-const TIMEOUT: Duration = Duration::from_secs(15);
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Polling interval of a client that waits for a lock.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) type AnyResult<T> = Result<T, Box<dyn Error>>;
 
 /// Parses a lease duration, given in whole seconds.
-pub(crate) fn lease(seconds: &str) -> AnyResult<Duration> {
+pub(crate) fn parse_lease(seconds: &str) -> AnyResult<Duration> {
     let seconds_max = u64::MAX / 1000;
     match seconds.parse() {
         Ok(seconds) if seconds <= seconds_max => Ok(Duration::from_secs(seconds)),
@@ -30,7 +30,7 @@ pub(crate) fn lease(seconds: &str) -> AnyResult<Duration> {
 /// Sends a query without opening a client session, because nodes retain a limited number of
 /// sessions: see [`Holder`].
 pub(crate) async fn query(client: &Client, operation: &Operation) -> AnyResult<Outcome> {
-    decode_outcome(client.read(encode(operation), TIMEOUT).await?)
+    decode_outcome(client.read(encode(operation), CALL_TIMEOUT).await?)
 }
 
 fn decode_outcome(response: Bytes) -> AnyResult<Outcome> {
@@ -46,7 +46,7 @@ pub(crate) struct Caller(Session);
 
 impl Caller {
     pub(crate) async fn connect(client: &Client) -> AnyResult<Self> {
-        Ok(Self(client.session(TIMEOUT).await?))
+        Ok(Self(client.session(CALL_TIMEOUT).await?))
     }
 
     pub(crate) async fn execute(&mut self, operation: &Operation) -> AnyResult<Outcome> {
@@ -77,10 +77,10 @@ const LEASE_LOST: &str = "lost: the lease has run out";
 impl Holder {
     pub(crate) async fn open(mut caller: Caller, lease: Duration) -> AnyResult<Self> {
         let valid_until = Instant::now() + lease;
-        let open = Operation::Open {
+        let open_operation = Operation::Open {
             lease: lease.as_millis() as u64,
         };
-        let Outcome::Session { session } = caller.execute(&open).await? else {
+        let Outcome::Session { session } = caller.execute(&open_operation).await? else {
             return Err("the service does not open sessions".into());
         };
         // Retry for as long as the service is unavailable: the lease bounds `execute`.
@@ -138,18 +138,21 @@ impl Holder {
         }
     }
 
-    /// Renews the lease until `done` completes, then closes the session. Fails as soon as another
+    /// Renews the lease until `stop_signal` completes, then closes the session. Fails as soon as another
     /// session may hold this session's locks.
-    pub(crate) async fn keep_until(mut self, done: impl Future<Output = ()>) -> AnyResult<()> {
-        let mut done = std::pin::pin!(done);
+    pub(crate) async fn keep_until(
+        mut self,
+        stop_signal: impl Future<Output = ()>,
+    ) -> AnyResult<()> {
+        let mut stop_signal = std::pin::pin!(stop_signal);
         loop {
             tokio::select! {
                 renewal_result = self.renew_when_due() => renewal_result?,
-                () = &mut done => break,
+                () = &mut stop_signal => break,
             }
         }
         // The locks are no longer needed, so do not wait long for the response.
-        self.caller.0.patience = TIMEOUT;
+        self.caller.0.patience = CALL_TIMEOUT;
         let session = self.session;
         self.execute(&Operation::Close { session }).await?;
         Ok(())

@@ -21,7 +21,7 @@ mod commands;
 mod service;
 mod snapshot;
 
-use client::{AnyResult, Caller, Holder, POLL_INTERVAL, lease, query};
+use client::{AnyResult, Caller, Holder, POLL_INTERVAL, parse_lease, query};
 use commands::{Change, Operation, Outcome, encode};
 use consensus_core::NodeId;
 use multipaxos::MultiPaxos;
@@ -55,22 +55,22 @@ const USAGE: &str = "usage: lock_service DIR ADDRESS,… COMMAND
 
 /// How often the leader logs the elapsed time. While there is a leader, a lease expires at most two
 /// ticks late.
-const TICK: Duration = Duration::from_millis(100);
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[tokio::main]
 async fn main() -> ExitCode {
     // A bounded queue, so that a stalled reader of standard error cannot block a node.
-    let (mut stderr, _flush) = tracing_appender::non_blocking(std::io::stderr());
-    let Err(error) = command(stderr.clone()).await else {
+    let (mut stderr, _flush_guard) = tracing_appender::non_blocking(std::io::stderr());
+    let Err(error) = run_command(stderr.clone()).await else {
         return ExitCode::SUCCESS;
     };
     let _ = writeln!(stderr, "{}", net_quic::explain(&*error));
     ExitCode::FAILURE
 }
 
-async fn command(stderr: NonBlocking) -> AnyResult<()> {
-    let words: Vec<String> = env::args().skip(1).collect();
-    let [dir, addresses, command @ ..] = &words[..] else {
+async fn run_command(stderr: NonBlocking) -> AnyResult<()> {
+    let args: Vec<String> = env::args().skip(1).collect();
+    let [dir, addresses, command @ ..] = &args[..] else {
         return Err(USAGE.into());
     };
     let addresses = addresses.split(',').map(str::parse);
@@ -78,13 +78,13 @@ async fn command(stderr: NonBlocking) -> AnyResult<()> {
     let cluster_dir = ClusterDir::open_or_create(dir.as_ref(), &addresses)?;
     let command: Vec<&str> = command.iter().map(String::as_str).collect();
     if let ["run", node] = command[..] {
-        return run(&cluster_dir, NodeId(node.parse()?), stderr).await;
+        return run_node(&cluster_dir, NodeId(node.parse()?), stderr).await;
     }
     let operation = match command[..] {
-        ["hold", name, seconds] => return hold(&cluster_dir, name, lease(seconds)?).await,
+        ["hold", name, seconds] => return hold(&cluster_dir, name, parse_lease(seconds)?).await,
         ["watch", prefix] => return watch(&cluster_dir.client()?, prefix).await,
         ["open", seconds] => Operation::Open {
-            lease: lease(seconds)?.as_millis() as u64,
+            lease: parse_lease(seconds)?.as_millis() as u64,
         },
         ["keep", session] => Operation::Keep {
             session: session.parse()?,
@@ -117,33 +117,35 @@ async fn command(stderr: NonBlocking) -> AnyResult<()> {
     };
     let client = cluster_dir.client()?;
     if let Operation::Check { .. } | Operation::Holder { .. } = operation {
-        return print(query(&client, &operation).await?);
+        return print_outcome(query(&client, &operation).await?);
     }
     match Caller::connect(&client).await?.execute(&operation).await? {
         // The session is still queued from an earlier `lock`.
         Outcome::Waiting { .. } if command[0] == "try-lock" => {
             Err("another session has the lock, and this one waits for it".into())
         }
-        outcome => print(outcome),
+        outcome => print_outcome(outcome),
     }
 }
 
-async fn run(cluster_dir: &ClusterDir, node: NodeId, stderr: NonBlocking) -> AnyResult<()> {
+async fn run_node(cluster_dir: &ClusterDir, node: NodeId, stderr: NonBlocking) -> AnyResult<()> {
     // Log the node's events, such as leader changes.
-    let log = tracing_subscriber::fmt().with_writer(stderr);
-    log.with_ansi(false).init();
+    let subscriber = tracing_subscriber::fmt().with_writer(stderr);
+    subscriber.with_ansi(false).init();
     let mut node = cluster_dir
         .start::<MultiPaxos, _>(node, Service::default())
         .await?;
-    node.keep_time(TICK, |tick| encode(&Operation::Tick { tick }))?;
+    node.keep_time(TICK_INTERVAL, |tick| encode(&Operation::Tick { tick }))?;
     Ok(node.wait().await?)
 }
 
-fn print(outcome: Outcome) -> AnyResult<()> {
+fn print_outcome(outcome: Outcome) -> AnyResult<()> {
     match outcome {
         Outcome::Session { session } => println!("{session}"),
         Outcome::Held { token } => println!("{token}"),
-        Outcome::Waiting { before } => println!("waiting, {before} before it"),
+        Outcome::Waiting {
+            before: sessions_ahead,
+        } => println!("waiting, {sessions_ahead} before it"),
         Outcome::Busy { token } => return Err(format!("held under token {token}").into()),
         Outcome::NotHeld {} => return Err("the session neither holds it nor waits for it".into()),
         Outcome::Free {} => return Err("the lock is free".into()),
@@ -171,10 +173,10 @@ async fn hold(cluster_dir: &ClusterDir, name: &str, lease: Duration) -> AnyResul
     let mut holder = Holder::open(caller, lease).await?;
     let token = holder.lock(&name.to_owned().into()).await?;
     println!("held {name} {token}");
-    let done = async {
+    let stop_signal = async {
         let _ = stdin_closed.await;
     };
-    holder.keep_until(done).await
+    holder.keep_until(stop_signal).await
 }
 
 /// Prints lock events, and keeps going when nodes fail.

@@ -44,8 +44,8 @@ impl<A: Algorithm> Hooks<A> {
             None => self.services[node_index].as_ref()?.next_wake(),
         };
         match (process.timers.next(), service_wake_at) {
-            (Some(a), Some(b)) => Some(a.min(b)),
-            (a, b) => a.or(b),
+            (Some(timer_at), Some(service_at)) => Some(timer_at.min(service_at)),
+            (timer_at, service_at) => timer_at.or(service_at),
         }
     }
 }
@@ -103,50 +103,59 @@ impl<'a, A: Algorithm> Driver<'a, A> {
                     self.deliver_packet(packet)?;
                 }
             }
-            ScheduledEvent::RunBatch { node, incarnation } => {
-                let node = usize::from(node);
-                if env.nodes[node].incarnation == incarnation {
-                    env.nodes[node].is_batch_scheduled = false;
-                    self.run_until_idle(node)?;
+            ScheduledEvent::RunBatch {
+                node: node_index,
+                incarnation,
+            } => {
+                let node_index = usize::from(node_index);
+                if env.nodes[node_index].incarnation == incarnation {
+                    env.nodes[node_index].is_batch_scheduled = false;
+                    self.run_until_idle(node_index)?;
                 }
             }
-            ScheduledEvent::Timers { node, incarnation } => {
-                let node = usize::from(node);
-                if env.nodes[node].incarnation == incarnation
-                    && env.nodes[node].next_wake_at == env.now
+            ScheduledEvent::Timers {
+                node: node_index,
+                incarnation,
+            } => {
+                let node_index = usize::from(node_index);
+                if env.nodes[node_index].incarnation == incarnation
+                    && env.nodes[node_index].next_wake_at == env.now
                 {
-                    env.nodes[node].next_wake_at = u64::MAX;
-                    self.run_or_schedule(node)?;
+                    env.nodes[node_index].next_wake_at = u64::MAX;
+                    self.run_or_schedule(node_index)?;
                 }
             }
             ScheduledEvent::Synced {
-                node,
+                node: node_index,
                 incarnation,
-                upto,
+                upto: synced_lsn,
             } => {
-                let node = usize::from(node);
-                if env.nodes[node].incarnation == incarnation {
-                    self.on_sync_finished(node, Lsn(upto))?;
+                let node_index = usize::from(node_index);
+                if env.nodes[node_index].incarnation == incarnation {
+                    self.on_sync_finished(node_index, Lsn(synced_lsn))?;
                 }
             }
-            ScheduledEvent::LazySync { node, incarnation } => {
-                let node = usize::from(node);
-                if env.nodes[node].incarnation == incarnation {
-                    env.nodes[node].is_lazy_sync_scheduled = false;
-                    if env.nodes[node].disk.is_dirty() {
-                        env.start_sync(node);
+            ScheduledEvent::LazySync {
+                node: node_index,
+                incarnation,
+            } => {
+                let node_index = usize::from(node_index);
+                if env.nodes[node_index].incarnation == incarnation {
+                    env.nodes[node_index].is_lazy_sync_scheduled = false;
+                    if env.nodes[node_index].disk.is_dirty() {
+                        env.start_sync(node_index);
                     }
                 }
             }
             ScheduledEvent::Snapshot(slot) => snapshots::advance(self, slot)?,
             ScheduledEvent::Probes => {
-                for (to, node) in env.exchange_probes() {
-                    self.input(to, Input::Unreachable(node))?;
+                for (observer_index, unreachable_node) in env.exchange_probes() {
+                    self.input(observer_index, Input::Unreachable(unreachable_node))?;
                 }
             }
-            ScheduledEvent::Call(callback) => {
-                env.hash.write_u64(callback);
-                return Ok(Step::Called(callback));
+            ScheduledEvent::Call(callback_id) => {
+                env.hash.write_u64(callback_id);
+                return Ok(Step::Called(callback_id));
             }
         }
         Ok(Step::Event)
@@ -160,8 +169,8 @@ impl<'a, A: Algorithm> Driver<'a, A> {
         let records = world.records[node_index].iter();
         let records = records.map(|(lsn, record)| (lsn, record.clone()));
         let config = world.node_configs[node_index].clone();
-        let recovered = A::recover_within(config, boot, records, world.env.log_memory_max);
-        let mut protocol = recovered.map_err(|error| recovery_violation(id, &error))?;
+        let recovery_result = A::recover_within(config, boot, records, world.env.log_memory_max);
+        let mut protocol = recovery_result.map_err(|error| recovery_violation(id, &error))?;
         if let Some(enable_quiescence) = &world.enable_quiescence {
             enable_quiescence(&mut protocol);
         }
@@ -204,7 +213,7 @@ impl<'a, A: Algorithm> Driver<'a, A> {
         Ok(true)
     }
 
-    pub(super) fn crash(&mut self, node_index: usize, keep: Option<Keep>) -> bool {
+    pub(super) fn crash(&mut self, node_index: usize, surviving_records: Option<Keep>) -> bool {
         let world = &mut *self.world;
         if !world.env.nodes[node_index].is_up {
             return false;
@@ -213,7 +222,7 @@ impl<'a, A: Algorithm> Driver<'a, A> {
         if let Some(service) = self.hooks.services.get_mut(node_index) {
             *service = None;
         }
-        world.env.record_crash(node_index, keep);
+        world.env.record_crash(node_index, surviving_records);
         world.records[node_index].trim(&world.env.nodes[node_index].disk);
         self.notify_watch(node_index);
         true
@@ -320,7 +329,7 @@ impl<'a, A: Algorithm> Driver<'a, A> {
 
     fn run_batch(&mut self, node_index: usize, now: Time) -> Result<(), Violation> {
         let world = &mut *self.world;
-        let mut out = mem::take(&mut world.out);
+        let mut output = mem::take(&mut world.out);
         let (env, Some(process)) = (&mut world.env, &mut world.processes[node_index]) else {
             return Ok(());
         };
@@ -331,7 +340,7 @@ impl<'a, A: Algorithm> Driver<'a, A> {
                 }
             }
         }
-        process.run_batch(now, &mut out);
+        process.run_batch(now, &mut output);
         for (timer, timeout_range) in process.stepper.take_timers() {
             match timeout_range {
                 Some(timeout_range) => process
@@ -346,21 +355,21 @@ impl<'a, A: Algorithm> Driver<'a, A> {
             world.write_records(node_index);
         }
         world.refresh_rosters(node_index);
-        if let Some(before_lsn) = out.release_before.take() {
+        if let Some(before_lsn) = output.release_before.take() {
             world.env.release_records(node_index, before_lsn);
             world.records[node_index].trim(&world.env.nodes[node_index].disk);
         }
-        for (to, message, early) in out.messages.drain(..) {
-            world.send(node_index, to, message, early)?;
+        for (to, message, early_send_reason) in output.messages.drain(..) {
+            world.send(node_index, to, message, early_send_reason)?;
         }
-        for event in out.events.drain(..) {
+        for event in output.events.drain(..) {
             self.deliver_event(node_index, now, event)?;
             if !self.world.env.nodes[node_index].is_up {
                 // Its state machine has crashed.
                 break;
             }
         }
-        self.world.out = out;
+        self.world.out = output;
         self.drain_outbox(node_index);
         self.notify_watch(node_index);
         self.world.env.count_down_to_crash(node_index);
@@ -498,21 +507,24 @@ impl Environment {
     fn record_start(&mut self, node_index: usize) {
         let node = &mut self.nodes[node_index];
         node.is_up = true;
-        let (boot, records) = (node.boot, node.disk.retained_count());
+        let (boot, record_count) = (node.boot, node.disk.retained_count());
         self.hash
             .write_u64(u64::from(boot.0) << 16 | node_index as u64);
-        self.trace_event(Some(node_index), || What::Restarted { boot, records });
+        self.trace_event(Some(node_index), || What::Restarted {
+            boot,
+            records: record_count,
+        });
     }
 
-    /// Records a crash, and decides which unsynced records survive it unless `keep` does.
-    fn record_crash(&mut self, node_index: usize, keep: Option<Keep>) {
+    /// Records a crash, and decides which unsynced records survive it unless `surviving_records` does.
+    fn record_crash(&mut self, node_index: usize, surviving_records: Option<Keep>) {
         let node = &mut self.nodes[node_index];
         node.is_up = false;
         node.incarnation += 1;
         let (may_lose, may_tear) = self.crash_damage;
-        let keep =
-            keep.unwrap_or_else(|| node.disk.draw_loss(&mut self.disk_rng, may_lose, may_tear));
-        let loss = node.disk.crash(keep);
+        let surviving_records = surviving_records
+            .unwrap_or_else(|| node.disk.draw_loss(&mut self.disk_rng, may_lose, may_tear));
+        let loss = node.disk.crash(surviving_records);
         if loss.lost > 0 {
             if loss.kept > 0 {
                 self.loss_counts.1 += 1;

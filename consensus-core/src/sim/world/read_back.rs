@@ -29,22 +29,24 @@ impl<A: Algorithm> World<A> {
         };
         let mut evictions = process.protocol.evictions();
         let request =
-            evictions.find_map(|(log, eviction)| Some((eviction.wanted()?, log, eviction)));
-        let Some((mut read, log, eviction)) = request else {
+            evictions.find_map(|(log_id, eviction)| Some((eviction.wanted()?, log_id, eviction)));
+        let Some((mut pending_read, log_id, eviction)) = request else {
             return Ok(false);
         };
-        let lsns = node.disk.readable_lsns(read.records());
-        for run in lsns
+        let lsns = node.disk.readable_lsns(pending_read.records());
+        for entries in lsns
             .map(|lsn| &self.records[node_index][lsn])
-            .filter_map(|record| A::entries_of(log, record))
+            .filter_map(|record| A::entries_of(log_id, record))
         {
-            read.add(run);
+            pending_read.add(entries);
         }
         self.env.read_back_count += 1;
-        eviction.load(&read).map_err(|missing| Violation {
-            property: "evicted entries are on disk",
-            detail: format!("node {}: {missing}", node.id),
-        })?;
+        eviction
+            .load(&pending_read)
+            .map_err(|missing_entry| Violation {
+                property: "evicted entries are on disk",
+                detail: format!("node {}: {missing_entry}", node.id),
+            })?;
         Ok(true)
     }
 }

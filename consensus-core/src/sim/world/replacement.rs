@@ -125,19 +125,19 @@ impl dyn AnyWorld + '_ {
             disk: DiskId::default(),
             context: Bytes::new(),
         });
-        let members = Membership {
+        let membership = Membership {
             voters: voters.collect(),
             ..Membership::default()
         };
         backup.manifest.epoch = self.own_epoch(backup.manifest.epoch);
-        let history = History::of_snapshot(backup.manifest.clone()).founded_by(&members);
+        let history = History::of_snapshot(backup.manifest.clone()).founded_by(&membership);
         if !self.can_restore(&history) {
             return Ok(());
         }
-        let index = backup.manifest.index;
+        let backup_index = backup.manifest.index;
         self.trace_event(None, || {
             What::Note(format!(
-                "{initial_members:?} are restored from a backup at {index}"
+                "{initial_members:?} are restored from a backup at {backup_index}"
             ))
         });
         let mut nodes_to_start = Vec::new();
@@ -154,14 +154,14 @@ impl dyn AnyWorld + '_ {
                 self.nodes[node_index].is_held_down = !initial_members.contains(node);
             }
         }
-        let is_initial: Vec<_> = self
+        let is_initial_by_node: Vec<_> = self
             .nodes
             .iter()
             .map(|n| initial_members.contains(n.id))
             .collect();
         if let Some(identities) = &mut self.identities {
-            identities.bootstrap(&is_initial);
-            identities.record_membership(0, index, &members);
+            identities.bootstrap(&is_initial_by_node);
+            identities.record_membership(0, backup_index, &membership);
         }
         self.reset_invariants();
         self.initial_members = initial_members;

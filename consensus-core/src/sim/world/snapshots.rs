@@ -13,8 +13,8 @@ use std::sync::{Mutex, PoisonError};
 
 /// A snapshot that is being written or sent.
 pub(super) struct SnapshotTransfer {
-    from: usize,
-    to: usize,
+    source_index: usize,
+    target_index: usize,
     /// The `incarnation` numbers of both ends: a crash of either one ends the transfer, and leaves nothing behind.
     incarnations: (u32, u32),
     file: SnapshotFile,
@@ -28,7 +28,7 @@ pub(super) struct SnapshotTransfer {
 impl SnapshotTransfer {
     /// Handles the crash of the process at `node_index`.
     pub(super) fn on_crash(&mut self, node_index: usize) {
-        if self.from == node_index {
+        if self.source_index == node_index {
             self.unread_chunks = None;
         }
     }
@@ -59,8 +59,13 @@ pub(super) fn execute(
                     .find_snapshot(manifest.id)
                     .cloned();
                 match (env.members.position(to), file) {
-                    (Some(to), Some(SnapshotFile { chunks, .. })) => {
-                        env.start_transfer(node_index, to, SnapshotFile { manifest, chunks }, None);
+                    (Some(target_index), Some(SnapshotFile { chunks, .. })) => {
+                        env.start_transfer(
+                            node_index,
+                            target_index,
+                            SnapshotFile { manifest, chunks },
+                            None,
+                        );
                     }
                     _ => report_failure(processes, node_index, to, &manifest),
                 }
@@ -102,19 +107,23 @@ pub(super) fn advance(processes: &mut dyn Processes, slot: u32) -> Result<(), Vi
     let Some(mut transfer) = env.transfers[slot].take() else {
         return Ok(());
     };
-    let (from, to) = (transfer.from, transfer.to);
+    let (source_index, target_index) = (transfer.source_index, transfer.target_index);
     let is_alive = |node_index: usize, incarnation| {
         let node = &env.nodes[node_index];
         node.incarnation == incarnation && node.is_up
     };
-    if !is_alive(from, transfer.incarnations.0) {
+    if !is_alive(source_index, transfer.incarnations.0) {
         return Ok(());
     }
-    let (source, target) = (env.nodes[from].id, env.nodes[to].id);
-    let is_open = from == to || env.network.is_open(from, to);
-    if !is_alive(to, transfer.incarnations.1) || !is_open || !env.are_connected(from, to) {
-        report_failure(processes, from, target, &transfer.file.manifest);
-        return processes.run_or_schedule(from);
+    let (source_id, target_id) = (env.nodes[source_index].id, env.nodes[target_index].id);
+    let is_link_open =
+        source_index == target_index || env.network.is_open(source_index, target_index);
+    if !is_alive(target_index, transfer.incarnations.1)
+        || !is_link_open
+        || !env.are_connected(source_index, target_index)
+    {
+        report_failure(processes, source_index, target_id, &transfer.file.manifest);
+        return processes.run_or_schedule(source_index);
     }
     transfer.pieces_left -= 1;
     if let Some(chunks) = transfer.unread_chunks.as_mut().map(Mutex::get_mut) {
@@ -133,52 +142,55 @@ pub(super) fn advance(processes: &mut dyn Processes, slot: u32) -> Result<(), Vi
     }
     let (id, snapshot_bytes) = (transfer.file.manifest.id, transfer.file.manifest.size);
     if transfer.pieces_left > 0 {
-        if from != to {
+        if source_index != target_index {
             let bytes = snapshot_bytes / (transfer.pieces_left + 1);
-            for (endpoint, peer) in [(from, target), (to, source)] {
+            for (endpoint, peer) in [(source_index, target_id), (target_index, source_id)] {
                 processes.report_snapshot(endpoint, SnapshotReport::Progress { peer, id, bytes });
             }
         }
         let env = processes.env();
         env.transfers[slot] = Some(transfer);
         env.schedule_next_piece(slot);
-        processes.run_or_schedule(from)?;
-        return processes.run_or_schedule(to);
+        processes.run_or_schedule(source_index)?;
+        return processes.run_or_schedule(target_index);
     }
     let manifest = transfer.file.manifest.clone();
-    env.trace_event(Some(to), || {
+    env.trace_event(Some(target_index), || {
         What::Note(format!(
-            "the snapshot at {} of node {source} is complete",
+            "the snapshot at {} of node {source_id} is complete",
             manifest.index
         ))
     });
-    env.nodes[to].disk.store_snapshot(transfer.file);
-    let report = if from == to {
+    env.nodes[target_index].disk.store_snapshot(transfer.file);
+    let report = if source_index == target_index {
         env.counts.snapshots.0 += 1;
         SnapshotReport::Kept(manifest)
     } else {
         env.counts.snapshots.1 += 1;
         SnapshotReport::Received {
-            from: source,
+            from: source_id,
             manifest,
         }
     };
-    processes.report_snapshot(to, report);
-    processes.run_or_schedule(to)
+    processes.report_snapshot(target_index, report);
+    processes.run_or_schedule(target_index)
 }
 
 impl Environment {
     fn start_transfer(
         &mut self,
-        from: usize,
-        to: usize,
+        source_index: usize,
+        target_index: usize,
         file: SnapshotFile,
         unread_chunks: Option<Chunks>,
     ) {
         let transfer = SnapshotTransfer {
-            from,
-            to,
-            incarnations: (self.nodes[from].incarnation, self.nodes[to].incarnation),
+            source_index,
+            target_index,
+            incarnations: (
+                self.nodes[source_index].incarnation,
+                self.nodes[target_index].incarnation,
+            ),
             file,
             unread_chunks: unread_chunks.map(Mutex::new),
             pieces_left: self.snapshot_rng.within(1..=PIECES_MAX),

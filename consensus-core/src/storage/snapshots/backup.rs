@@ -90,6 +90,7 @@ impl Backup {
     ///
     /// # Errors
     /// The same as [`verify`](Self::verify).
+    #[doc(alias = "verify_in_dir")]
     pub fn in_folder(snapshot_dir: &Path, manifest: &Manifest) -> Result<Self, SnapshotError> {
         let file = snapshot_dir.join(super::file_name(manifest, super::COMPLETE_EXTENSION));
         let handle = File::open(&file).map_err(io_error("open", &file))?;
@@ -112,8 +113,8 @@ impl Backup {
         let parse_entry = |entry: io::Result<fs::DirEntry>| {
             let file = entry.ok()?.path();
             let (index, _) = super::parse_stem(file.file_stem()?.to_str()?)?;
-            let is_finished = file.extension()? == super::COMPLETE_EXTENSION;
-            is_finished.then_some((index, file))
+            let is_complete = file.extension()? == super::COMPLETE_EXTENSION;
+            is_complete.then_some((index, file))
         };
         let mut snapshots: Vec<_> = entries.filter_map(parse_entry).collect();
         snapshots.sort_unstable();
@@ -205,9 +206,9 @@ fn read_only_error<T>() -> io::Result<T> {
 impl LogFile for ReadOnlySection {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
         let offset = self.1.start.saturating_add(offset);
-        let count = self.1.end.saturating_sub(offset).min(bytes.len() as u64) as usize;
+        let read_len = self.1.end.saturating_sub(offset).min(bytes.len() as u64) as usize;
         loop {
-            match self.0.read_at(&mut bytes[..count], offset) {
+            match self.0.read_at(&mut bytes[..read_len], offset) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 result => return result,
             }

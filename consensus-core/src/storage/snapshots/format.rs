@@ -32,7 +32,7 @@ const MAGIC: [u8; 8] = *b"CSNAPSHT";
 /// The format version of a full snapshot.
 const VERSION_FULL: u32 = 1;
 /// The newest version. Only checkpoints have it, so that earlier releases reject exactly those.
-const VERSION: u32 = 2;
+const VERSION_NEWEST: u32 = 2;
 const HEADER_BYTES: usize = 32;
 /// Takes the place of a frame's length to mark the trailer.
 const TRAILER_MARKER: u32 = u32::MAX;
@@ -54,7 +54,7 @@ fn frame_crc(frame_number: u64, length: u32, bytes: &[u8]) -> u32 {
 /// Writes a snapshot file sequentially, syncing periodically.
 pub(super) struct Writer<'a> {
     file: &'a dyn LogFile,
-    direct: Appender,
+    direct_appender: Appender,
     path: &'a Path,
     /// File lengths to avoid: those of the corrupt file that this one replaces.
     avoided_lengths: Vec<u64>,
@@ -72,7 +72,7 @@ impl<'a> Writer<'a> {
     ) -> Self {
         Self {
             file,
-            direct: Appender::new(direct_file, &[]),
+            direct_appender: Appender::new(direct_file, &[]),
             path,
             avoided_lengths,
             buffer: Vec::new(),
@@ -98,7 +98,7 @@ impl<'a> Writer<'a> {
         self.buffer.extend_from_slice(&MAGIC);
         self.buffer.extend_from_slice(&cluster.0.to_le_bytes());
         let version = match manifest.id.is_checkpoint() {
-            true => VERSION,
+            true => VERSION_NEWEST,
             false => VERSION_FULL,
         };
         self.buffer.extend_from_slice(&version.to_le_bytes());
@@ -161,13 +161,13 @@ impl<'a> Writer<'a> {
                 .avoided_lengths
                 .contains(&(body_offset + trailer.len() as u64))
         };
-        let alternatives = [u64::MAX, u64::from(u32::MAX)]
+        let longer_trailers = [u64::MAX, u64::from(u32::MAX)]
             .into_iter()
             .map(encode_with_size);
         let trailer = encode_with_size(manifest.size);
         match has_allowed_length(&trailer) {
             true => trailer,
-            false => alternatives
+            false => longer_trailers
                 .into_iter()
                 .find(has_allowed_length)
                 .unwrap_or(trailer),
@@ -178,7 +178,7 @@ impl<'a> Writer<'a> {
         let (bytes, end) = (&self.buffer[..], self.offset + self.buffer.len() as u64);
         let blocks_end = end.next_multiple_of(BLOCK);
         let result = match self
-            .direct
+            .direct_appender
             .append([bytes].into_iter(), self.offset, blocks_end)
         {
             Ok(false) => write_all(self.file, bytes, self.offset),
@@ -256,11 +256,11 @@ impl Scanner {
         let mut cluster = [0; 16];
         cluster.copy_from_slice(&body[8..24]);
         let version = u32::from_le_bytes([body[24], body[25], body[26], body[27]]);
-        if version > VERSION {
+        if version > VERSION_NEWEST {
             return Err(SnapshotError::Version {
                 file: scanner.path,
                 found: version,
-                known: VERSION,
+                known: VERSION_NEWEST,
             });
         }
         Ok((scanner, ClusterId(u128::from_le_bytes(cluster))))
@@ -328,9 +328,19 @@ impl Scanner {
     /// Reads the next chunk or the trailer, which must be the end of the file.
     pub(super) fn next_piece(&mut self) -> Result<Piece, SnapshotError> {
         let frame_offset = self.offset;
-        let head = self.read_bytes(8)?;
-        let length = u32::from_le_bytes([head[0], head[1], head[2], head[3]]);
-        let crc = u32::from_le_bytes([head[4], head[5], head[6], head[7]]);
+        let frame_header = self.read_bytes(8)?;
+        let length = u32::from_le_bytes([
+            frame_header[0],
+            frame_header[1],
+            frame_header[2],
+            frame_header[3],
+        ]);
+        let crc = u32::from_le_bytes([
+            frame_header[4],
+            frame_header[5],
+            frame_header[6],
+            frame_header[7],
+        ]);
         if length == TRAILER_MARKER {
             return self.read_trailer(frame_offset, crc).map(Piece::Trailer);
         }
@@ -400,9 +410,9 @@ impl Scanner {
         while !bytes.is_empty() {
             match self.file.read_at(bytes, offset) {
                 Ok(0) => return Err(self.damage_error(offset, "it ends too early")),
-                Ok(count) => {
-                    bytes = &mut bytes[count..];
-                    offset += count as u64;
+                Ok(bytes_read) => {
+                    bytes = &mut bytes[bytes_read..];
+                    offset += bytes_read as u64;
                 }
                 Err(error) => return Err(io_error("read", &self.path)(error)),
             }

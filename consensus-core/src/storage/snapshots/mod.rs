@@ -96,6 +96,7 @@ pub struct SnapshotStore {
 /// While this exists, checkpoints do not retire the newest full snapshot; see
 /// [`SnapshotStore::retain_full`].
 #[derive(Debug)]
+#[doc(alias = "RetentionGuard")]
 pub struct Retained {
     _retainers: Arc<()>,
 }
@@ -227,14 +228,14 @@ impl SnapshotStore {
         let readers = Arc::default();
         let size = manifest_result.as_ref().ok().map(|manifest| manifest.size);
         let mut snapshots = self.lock();
-        let earlier_deliveries = snapshots.get(&id).map_or(0, |stored| stored.delivery_count);
+        let earlier_delivery_count = snapshots.get(&id).map_or(0, |stored| stored.delivery_count);
         let stored = StoredSnapshot {
             path,
             index,
             manifest: manifest_result,
             is_verified,
             origin,
-            delivery_count: earlier_deliveries + u64::from(origin == Origin::Received),
+            delivery_count: earlier_delivery_count + u64::from(origin == Origin::Received),
             size,
             readers,
         };
@@ -266,14 +267,14 @@ impl SnapshotStore {
 
     /// Registers a file that was found on opening. Reads only the trailer of a large file.
     fn discover(&self, (index, id): (Index, SnapshotId), path: PathBuf) {
-        let opened_file = self.open_scanner(&path).ok();
-        let large_file =
-            opened_file.filter(|scanner| scanner.length() > VERIFIED_ON_OPEN_BYTES_MAX);
-        let trailer = large_file
+        let opened_scanner = self.open_scanner(&path).ok();
+        let large_file_scanner =
+            opened_scanner.filter(|scanner| scanner.length() > VERIFIED_ON_OPEN_BYTES_MAX);
+        let trailer_manifest = large_file_scanner
             .and_then(Scanner::find_trailer)
             .filter(|m| m.id == id);
-        let is_verified = trailer.is_none();
-        let manifest_result = trailer.map_or_else(|| self.verify(&path, id), Ok);
+        let is_verified = trailer_manifest.is_none();
+        let manifest_result = trailer_manifest.map_or_else(|| self.verify(&path, id), Ok);
         self.register(
             (index, id),
             path,
@@ -328,6 +329,7 @@ impl SnapshotStore {
 
     /// The errors of the stored snapshots that failed verification.
     #[must_use]
+    #[doc(alias = "verification_errors")]
     pub fn damage(&self) -> Vec<SnapshotError> {
         let snapshots = self.lock();
         snapshots
@@ -401,11 +403,11 @@ impl SnapshotStore {
         let (path, _, reader_guard) = self.lookup(id)?;
         let mut scanner = self.open_scanner(&path)?;
         let verifier = self.is_unverified(id).then(|| self.open_scanner(&path));
-        let (mut verifier, mut is_first) = (verifier.transpose()?, true);
+        let (mut verifier, mut is_first_chunk) = (verifier.transpose()?, true);
         let chunks = core::iter::from_fn(move || {
             let _ = &reader_guard;
             // A service whose state is on disk usually reads only the first chunk.
-            if !core::mem::take(&mut is_first)
+            if !core::mem::take(&mut is_first_chunk)
                 && let Some(Err(error)) = verifier.take().map(|full_scan| full_scan.verify(id))
             {
                 resume_unwind(Box::new(error.to_string()));

@@ -21,7 +21,7 @@ impl SnapshotStore {
     /// If a deletion fails. The other files are still deleted, and the failed one is retried before
     /// the next snapshot is written.
     pub fn retire_before(&self, id: SnapshotId) -> Result<usize, SnapshotError> {
-        let obsolete: Vec<PathBuf> = {
+        let obsolete_paths: Vec<PathBuf> = {
             let mut snapshots = self.lock();
             let full_snapshots = snapshots.iter().filter(|(id, _)| !id.is_checkpoint());
             let retained_full_snapshot =
@@ -34,25 +34,30 @@ impl SnapshotStore {
                 return Ok(0);
             };
             let is_obsolete = |stored: &StoredSnapshot| {
-                let is_ours = stored.manifest.is_ok() || stored.is_damaged();
-                is_ours
+                let is_deletable = stored.manifest.is_ok() || stored.is_damaged();
+                is_deletable
                     && stored.index < current_manifest.index
                     && Arc::strong_count(&stored.readers) == 1
             };
-            let (obsolete, remaining_snapshots) =
-                core::mem::take(&mut *snapshots)
-                    .into_iter()
-                    .partition::<SortedMap<_, _>, _>(|(id, stored)| {
-                        is_obsolete(stored) && retained_full_snapshot != Some((stored.index, *id))
-                    });
+            let (obsolete_snapshots, remaining_snapshots) = core::mem::take(&mut *snapshots)
+                .into_iter()
+                .partition::<SortedMap<_, _>, _>(|(id, stored)| {
+                    is_obsolete(stored) && retained_full_snapshot != Some((stored.index, *id))
+                });
             *snapshots = remaining_snapshots;
-            obsolete.into_values().map(|stored| stored.path).collect()
+            obsolete_snapshots
+                .into_values()
+                .map(|stored| stored.path)
+                .collect()
         };
-        let deletion_results = obsolete
+        let deletion_results = obsolete_paths
             .iter()
             .map(|path| self.failed_deletions.delete(self.files(), path));
         let errors = deletion_results.filter_map(Result::err).collect::<Vec<_>>();
-        errors.into_iter().next().map_or(Ok(obsolete.len()), Err)
+        errors
+            .into_iter()
+            .next()
+            .map_or(Ok(obsolete_paths.len()), Err)
     }
 
     /// Deletes the snapshots that an earlier process completed but never recorded in the log. They

@@ -50,9 +50,9 @@ fn remove(files: Files<'_>, path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => {
             // Free the space in steps, so that the log can sync between them.
-            let mut remainder = result?;
-            while let Some(file) = remainder {
-                remainder = file.shrink(step_bytes());
+            let mut remaining_file = result?;
+            while let Some(file) = remaining_file {
+                remaining_file = file.shrink(step_bytes());
             }
             Ok(())
         }

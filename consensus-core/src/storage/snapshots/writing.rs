@@ -32,6 +32,7 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// The same as [`keep`](Self::keep).
+    #[doc(alias = "store_while")]
     pub fn keep_while(
         &self,
         manifest: &Manifest,
@@ -43,10 +44,10 @@ impl SnapshotStore {
         }
         let snapshots = self.lock();
         let kind_of = |id: &SnapshotId| (id.is_checkpoint(), id.is_self_contained());
-        let same_kind = snapshots
+        let same_kind_snapshots = snapshots
             .iter()
             .filter(|(id, _)| kind_of(id) == kind_of(&manifest.id));
-        let mut damaged_snapshots = same_kind.filter(|(_, stored)| stored.is_damaged());
+        let mut damaged_snapshots = same_kind_snapshots.filter(|(_, stored)| stored.is_damaged());
         let damaged_snapshot = damaged_snapshots.find(|(_, stored)| stored.index == manifest.index);
         let damaged_snapshot = damaged_snapshot.map(|(id, stored)| (*id, stored.clone()));
         drop(snapshots);

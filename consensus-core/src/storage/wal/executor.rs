@@ -55,9 +55,9 @@ impl Executor {
             process.add_worker(Arc::clone(&task) as _);
             return Ok(Self::Simulated(task));
         }
-        let run = move || assert!(task.step(false), "a writer on a thread never yields");
-        let thread = thread::Builder::new().name("wal".to_owned());
-        thread.spawn(run).map(Self::Thread)
+        let run_writer = move || assert!(task.step(false), "a writer on a thread never yields");
+        let builder = thread::Builder::new().name("wal".to_owned());
+        builder.spawn(run_writer).map(Self::Thread)
     }
 
     /// Waits for a writer that has been told to stop.

@@ -66,7 +66,7 @@ impl Command {
 struct Inner {
     commands: Vec<Command>,
     /// A queued command is forced: messages or events wait for it.
-    has_forced: bool,
+    has_forced_command: bool,
     /// When the oldest command was queued. Set only while none is forced.
     oldest_queued_at: Option<Instant>,
     is_stopping: bool,
@@ -151,8 +151,9 @@ impl Inbox {
         self.backlog_bytes.fetch_add(bytes, Ordering::Relaxed);
         let was_empty = inner.commands.is_empty();
         inner.commands.push(command);
-        let should_wake = inner.is_writer_asleep && (was_empty || (is_forced && !inner.has_forced));
-        inner.has_forced |= is_forced;
+        let should_wake =
+            inner.is_writer_asleep && (was_empty || (is_forced && !inner.has_forced_command));
+        inner.has_forced_command |= is_forced;
         if was_empty && !is_forced {
             inner.oldest_queued_at = Some(self.now());
         }
@@ -193,7 +194,7 @@ impl Inbox {
                 if inner.is_stopping {
                     return Ok(WakeReason::Stop);
                 }
-            } else if inner.has_forced || inner.is_stopping || self.is_urgent() {
+            } else if inner.has_forced_command || inner.is_stopping || self.is_urgent() {
                 drain(inner, commands);
                 return Ok(WakeReason::Work);
             }
@@ -231,8 +232,9 @@ impl Inbox {
     pub(super) async fn simulate_sync_latency(&self) {
         if let Some(process) = self.simulated() {
             let deadline = self.now() + process.sync_latency();
-            let is_over = || self.is_urgent() || deadline <= self.now();
-            self.wait_for(|_| is_over().then_some(()).ok_or(None)).await;
+            let is_sync_finished = || self.is_urgent() || deadline <= self.now();
+            self.wait_for(|_| is_sync_finished().then_some(()).ok_or(None))
+                .await;
         }
     }
 
@@ -340,9 +342,9 @@ impl Inbox {
         });
     }
 
-    fn update_reclaim(&self, change: impl FnOnce(&mut BTreeMap<GroupId, Lsn>)) {
+    fn update_reclaim(&self, update_requests: impl FnOnce(&mut BTreeMap<GroupId, Lsn>)) {
         let mut requests = lock(&self.reclaim_requests);
-        change(&mut requests);
+        update_requests(&mut requests);
         self.needs_reclaim
             .store(!requests.is_empty(), Ordering::Release);
     }
@@ -361,6 +363,6 @@ fn drain(inner: &mut Inner, commands: &mut Vec<Command>) {
     } else {
         commands.append(&mut inner.commands);
     }
-    inner.has_forced = false;
+    inner.has_forced_command = false;
     inner.oldest_queued_at = None;
 }

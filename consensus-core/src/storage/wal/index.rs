@@ -130,44 +130,46 @@ impl Reader {
         location: &Location,
     ) -> Result<Vec<Recovered>, DiskFailure> {
         let path = self.dir.join(segment_name(location.segment));
-        let failure = |reason| DiskFailure::Broken {
+        let read_failure = |reason| DiskFailure::Broken {
             operation: "read",
             file: path.display().to_string(),
             reason,
         };
         let bytes = self.read_bytes(&path, &location.byte_range);
-        let bytes = bytes.map_err(|error| failure(error.to_string()))?;
+        let bytes = bytes.map_err(|error| read_failure(error.to_string()))?;
         let (mut frames, mut position) = (Vec::new(), 0);
         while position < bytes.len() as u64 {
             let offset = location.byte_range.start + position;
             let header = GroupHeader::decode_at(&bytes[position as usize..], offset, location.seed);
-            let length = header.and_then(|header| {
+            let write_group_len = header.and_then(|header| {
                 header.decode_frames(&bytes, position, &mut frames)?;
                 Ok(header.length)
             });
-            position += align_to_sector(length.map_err(|flaw| match flaw {
+            position += align_to_sector(write_group_len.map_err(|flaw| match flaw {
                 Flaw::Corrupt(description) | Flaw::InvalidContent(description) => {
-                    failure(format!("{description}, at byte {offset}"))
+                    read_failure(format!("{description}, at byte {offset}"))
                 }
-                Flaw::Version(version) => failure(format!("version {version} at byte {offset}")),
+                Flaw::Version(version) => {
+                    read_failure(format!("version {version} at byte {offset}"))
+                }
             })?);
         }
         let mut records = Vec::new();
         for frame in frames {
             if let Frame::Records {
-                group: owner,
-                first,
+                group: frame_group,
+                first: first_lsn,
                 payload_offset,
-                ends,
+                ends: end_offsets,
             } = frame
-                && owner == group
-                && first.0 + ends.len() as u64 > from_lsn.0
+                && frame_group == group
+                && first_lsn.0 + end_offsets.len() as u64 > from_lsn.0
             {
                 copy_records(
                     group,
-                    first,
+                    first_lsn,
                     &bytes[payload_offset as usize..],
-                    &ends,
+                    &end_offsets,
                     &mut records,
                 );
             }

@@ -34,6 +34,7 @@ pub struct Inspection {
     /// The segments that could be read, oldest first.
     pub segments: Vec<SegmentReport>,
     /// The torn tail that opening the log would truncate.
+    #[doc(alias = "torn_tail")]
     pub torn: Option<TornTail>,
     /// Why the log cannot be opened, or `None` if it can. If there are several reasons, this is the
     /// first; each segment reports its own in [`SegmentReport::flaw`].
@@ -50,10 +51,13 @@ pub struct SegmentReport {
     /// The length of the file.
     pub bytes: u64,
     /// The offset at which the last intact write group ends.
+    #[doc(alias = "used_bytes")]
     pub used: u64,
     /// The number of intact write groups with records or releases. Each took one sync.
+    #[doc(alias = "write_group_count")]
     pub groups: u64,
     /// The number of seals, which are empty write groups.
+    #[doc(alias = "seal_count")]
     pub seals: u64,
     /// Whether a seal or a later segment proves that the last write group with records was synced.
     pub sealed: bool,
@@ -61,6 +65,7 @@ pub struct SegmentReport {
     pub records: BTreeMap<GroupId, Range>,
     /// The last release in the segment for each protocol group: records before this LSN are not
     /// needed.
+    #[doc(alias = "released_before")]
     pub released: BTreeMap<GroupId, Lsn>,
     /// The invalid data at which reading stopped, if any.
     pub flaw: Option<FlawReport>,
@@ -68,6 +73,7 @@ pub struct SegmentReport {
 
 /// The records of one protocol group in a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[doc(alias = "RecordRange")]
 pub struct Range {
     /// The first LSN.
     pub first: Lsn,
@@ -95,6 +101,7 @@ pub struct FlawReport {
 /// # Errors
 /// [`OpenError::NotFormatted`] if there is no log, or another error if the identity file cannot be
 /// read.
+#[doc(alias = "read_identity")]
 pub fn whose(dir: &Path) -> Result<(Identity, DiskId), OpenError> {
     let files = Files(&RealFileSystem);
     let stored_identity = read_identity(files, dir, &list_files(files, dir)?, None)?;
@@ -126,9 +133,18 @@ pub fn inspect_on(files: &dyn FileSystem, dir: &Path) -> Result<Inspection, Open
     let file_names = list_files(files, dir)?;
     let stored_identity = read_identity(files, dir, &file_names, None)?;
     let mut segments = BTreeMap::new();
-    let recovery_result = recover(files, dir, &file_names, stored_identity, &mut |scanned| {
-        segments.insert(scanned.header.number, segment_report(dir, scanned));
-    });
+    let recovery_result = recover(
+        files,
+        dir,
+        &file_names,
+        stored_identity,
+        &mut |scanned_segment| {
+            segments.insert(
+                scanned_segment.header.number,
+                segment_report(dir, scanned_segment),
+            );
+        },
+    );
     let (torn_tail, problem) = match recovery_result {
         Ok(log) => (log.torn_tail, None),
         Err(problem) => (None, Some(problem)),
@@ -136,14 +152,14 @@ pub fn inspect_on(files: &dyn FileSystem, dir: &Path) -> Result<Inspection, Open
     let numbers = segment_numbers(&file_names);
     for number in &numbers {
         if !segments.contains_key(number)
-            && let Some(scanned) = scan_separately(files, dir, *number)
+            && let Some(scanned_segment) = scan_separately(files, dir, *number)
         {
-            segments.insert(*number, segment_report(dir, &scanned));
+            segments.insert(*number, segment_report(dir, &scanned_segment));
         }
     }
     // A segment that has a successor is sealed.
-    if let Some(newest) = numbers.last() {
-        for (_, segment) in segments.range_mut(..newest) {
+    if let Some(newest_number) = numbers.last() {
+        for (_, segment) in segments.range_mut(..newest_number) {
             segment.sealed = true;
             if let Some(flaw) = &mut segment.flaw {
                 flaw.sealed = true;
@@ -164,8 +180,8 @@ pub fn inspect_on(files: &dyn FileSystem, dir: &Path) -> Result<Inspection, Open
 
 /// Scans a segment that the validation of the whole log did not reach. Returns `None` if the file
 /// or its header cannot be read.
-fn scan_separately(files: Files<'_>, dir: &Path, number: u64) -> Option<ScannedSegment> {
-    let file = dir.join(segment_name(number));
+fn scan_separately(files: Files<'_>, dir: &Path, segment_number: u64) -> Option<ScannedSegment> {
+    let file = dir.join(segment_name(segment_number));
     let bytes = files.read(&file, FILE_BYTES_MAX).ok()?;
     let (header, seed) = SegmentHeader::decode(&bytes).ok()?;
     Some(ScannedSegment {
@@ -175,18 +191,18 @@ fn scan_separately(files: Files<'_>, dir: &Path, number: u64) -> Option<ScannedS
     })
 }
 
-fn segment_report(dir: &Path, scanned: &ScannedSegment) -> SegmentReport {
+fn segment_report(dir: &Path, segment: &ScannedSegment) -> SegmentReport {
     let mut report = SegmentReport {
-        file: dir.join(segment_name(scanned.header.number)),
-        boot: scanned.header.boot,
-        bytes: scanned.length,
-        used: scanned.scan.end,
+        file: dir.join(segment_name(segment.header.number)),
+        boot: segment.header.boot,
+        bytes: segment.length,
+        used: segment.scan.end,
         groups: 0,
         seals: 0,
         sealed: true,
         records: BTreeMap::new(),
         released: BTreeMap::new(),
-        flaw: scanned.scan.stop.as_ref().map(|stop| FlawReport {
+        flaw: segment.scan.stop.as_ref().map(|stop| FlawReport {
             offset: stop.offset,
             what: match stop.flaw {
                 Flaw::Corrupt(description) | Flaw::InvalidContent(description) => {
@@ -197,14 +213,14 @@ fn segment_report(dir: &Path, scanned: &ScannedSegment) -> SegmentReport {
             sealed: stop.is_sealed || !matches!(stop.flaw, Flaw::Corrupt(_)),
         }),
     };
-    for group in &scanned.scan.groups {
-        report.sealed = group.frames.is_empty();
-        if group.frames.is_empty() {
+    for write_group in &segment.scan.groups {
+        report.sealed = write_group.frames.is_empty();
+        if write_group.frames.is_empty() {
             report.seals += 1;
         } else {
             report.groups += 1;
         }
-        group
+        write_group
             .frames
             .iter()
             .for_each(|frame| add_frame(&mut report, frame));
@@ -215,20 +231,28 @@ fn segment_report(dir: &Path, scanned: &ScannedSegment) -> SegmentReport {
 fn add_frame(report: &mut SegmentReport, frame: &Frame) {
     match frame {
         Frame::Records {
-            group, first, ends, ..
+            group,
+            first: first_lsn,
+            ends,
+            ..
         } => {
-            let Some(bytes) = ends.last() else { return };
-            let last = Lsn(first.0 + ends.len() as u64 - 1);
+            let Some(payload_bytes) = ends.last() else {
+                return;
+            };
+            let last_lsn = Lsn(first_lsn.0 + ends.len() as u64 - 1);
             let range = report.records.entry(*group).or_insert(Range {
-                first: *first,
-                last,
+                first: *first_lsn,
+                last: last_lsn,
                 bytes: 0,
             });
-            range.last = last;
-            range.bytes += u64::from(*bytes);
+            range.last = last_lsn;
+            range.bytes += u64::from(*payload_bytes);
         }
-        Frame::Release { group, before } => {
-            report.released.insert(*group, *before);
+        Frame::Release {
+            group,
+            before: before_lsn,
+        } => {
+            report.released.insert(*group, *before_lsn);
         }
     }
 }
@@ -281,8 +305,8 @@ impl fmt::Display for SegmentReport {
                 "           group {group}  records {first}..={last}  {bytes} bytes"
             )?;
         }
-        for (group, before) in &self.released {
-            writeln!(f, "           group {group}  released before {before}")?;
+        for (group, before_lsn) in &self.released {
+            writeln!(f, "           group {group}  released before {before_lsn}")?;
         }
         if let Some(flaw) = &self.flaw {
             let kind = if flaw.sealed { "damaged" } else { "torn" };

@@ -31,7 +31,7 @@ struct RecordRange {
     first: Lsn,
     last: Lsn,
     /// Whether `last` has not been released yet.
-    are_needed: bool,
+    is_needed: bool,
 }
 
 /// The pending reclaim request. It stays fixed until the groups have fulfilled it. Otherwise the
@@ -42,7 +42,7 @@ struct ReclaimRequest {
     last_segment: u64,
     /// The number of segments that were needed at the time of the request, excluding the spared
     /// newest ones.
-    needed_segments: usize,
+    needed_segment_count: usize,
     /// The newest segment at the time of the request.
     newest_segment: u64,
 }
@@ -56,7 +56,7 @@ pub(super) struct Ledger {
     released_before: BTreeMap<GroupId, Lsn>,
     reclaim_request: Option<ReclaimRequest>,
     /// The estimated number of segments that the last reclaim filled with rewritten records.
-    live_segments: usize,
+    live_segment_count: usize,
     /// The total size of the segments that have been deleted.
     deleted_bytes: u64,
     pub(super) index: RecordIndex,
@@ -110,7 +110,7 @@ impl Ledger {
         };
     }
 
-    /// Records that `first..=last` of `group` are durable in the newest write group.
+    /// Records that `first_lsn..=last_lsn` of `group` are durable in the newest write group.
     pub(super) fn append(&mut self, group: GroupId, first_lsn: Lsn, last_lsn: Lsn) {
         self.last_lsns.insert(group, last_lsn);
         self.index.append(group, last_lsn, &self.location);
@@ -118,20 +118,20 @@ impl Ledger {
             return;
         };
         segment.has_records = true;
-        let records = segment.groups.entry(group).or_insert(RecordRange {
+        let record_range = segment.groups.entry(group).or_insert(RecordRange {
             first: first_lsn,
             last: last_lsn,
-            are_needed: false,
+            is_needed: false,
         });
-        records.last = last_lsn;
+        record_range.last = last_lsn;
         let released_before = || {
             self.released_before
                 .get(&group)
                 .copied()
                 .unwrap_or_default()
         };
-        if !records.are_needed && last_lsn >= released_before() {
-            records.are_needed = true;
+        if !record_range.is_needed && last_lsn >= released_before() {
+            record_range.is_needed = true;
             segment.pin_count += 1;
         }
     }
@@ -147,21 +147,22 @@ impl Ledger {
         self.index.release(group, before_lsn);
         // Find the oldest segment with records that this group still needs. Later segments hold
         // only later records.
-        let mut oldest_needed = None;
+        let mut oldest_needed_segment = None;
         for segment in &mut self.segments {
-            let Some(records) = segment.groups.get_mut(&group) else {
+            let Some(record_range) = segment.groups.get_mut(&group) else {
                 continue;
             };
-            if records.last >= before_lsn {
-                oldest_needed = Some(segment.number);
+            if record_range.last >= before_lsn {
+                oldest_needed_segment = Some(segment.number);
                 break;
             }
-            if mem::take(&mut records.are_needed) {
+            if mem::take(&mut record_range.is_needed) {
                 segment.pin_count -= 1;
             }
         }
         self.reclaim_request.is_some_and(|request| {
-            oldest_needed.is_none_or(|oldest_needed| oldest_needed > request.last_segment)
+            oldest_needed_segment
+                .is_none_or(|oldest_needed_segment| oldest_needed_segment > request.last_segment)
         })
     }
 
@@ -220,7 +221,7 @@ impl Ledger {
 
     /// Starts a reclaim. Returns the groups that keep more than `segment_limit` segments from being
     /// deleted, each with the LSN before which it should rewrite its live records and then release.
-    /// That leaves it `limit / 2` segments. Returns `None` if there are no such groups or a request
+    /// That leaves it `segment_limit / 2` segments. Returns `None` if there are no such groups or a request
     /// is still pending.
     ///
     /// If the live data is larger than that, the groups are asked again only once the log has grown
@@ -234,58 +235,59 @@ impl Ledger {
         segment_limit: usize,
         segment_capacity: usize,
     ) -> Option<BTreeMap<GroupId, Lsn>> {
-        let (segment_limit, spared_segments) = (segment_limit.max(1), segment_limit.max(2) / 2);
+        let (segment_limit, spared_count) = (segment_limit.max(1), segment_limit.max(2) / 2);
         let segments = self.segments.iter();
-        let unneeded_segments = segments
+        let unneeded_count = segments
             .take_while(|segment| segment.pin_count == 0)
             .count();
-        let needed_segments = self.segments.len() - unneeded_segments;
-        let oldest_needed = self
+        let needed_segment_count = self.segments.len() - unneeded_count;
+        let oldest_needed_segment = self
             .segments
-            .get(unneeded_segments)
+            .get(unneeded_count)
             .map(|segment| segment.number);
-        let is_done = |request: &mut ReclaimRequest| {
-            oldest_needed.is_none_or(|oldest_needed| oldest_needed > request.last_segment)
+        let is_fulfilled = |request: &mut ReclaimRequest| {
+            oldest_needed_segment
+                .is_none_or(|oldest_needed_segment| oldest_needed_segment > request.last_segment)
         };
-        if let Some(request) = self.reclaim_request.take_if(is_done) {
+        if let Some(request) = self.reclaim_request.take_if(is_fulfilled) {
             // Estimate the live data: it was rewritten into the segments created since the request,
             // mixed with new records. A replicated log rewrites nothing, because a snapshot
             // replaces its records.
-            let newest = self.segments.back().map_or(0, |segment| segment.number);
+            let newest_segment = self.segments.back().map_or(0, |segment| segment.number);
             let segments_since_request =
-                usize::try_from(newest - request.newest_segment).unwrap_or(usize::MAX);
-            self.live_segments = needed_segments
-                .saturating_sub(spared_segments)
-                .min(request.needed_segments)
+                usize::try_from(newest_segment - request.newest_segment).unwrap_or(usize::MAX);
+            self.live_segment_count = needed_segment_count
+                .saturating_sub(spared_count)
+                .min(request.needed_segment_count)
                 .min(segments_since_request);
         }
-        let available_segments = (segment_capacity / 5 * 4).saturating_sub(self.live_segments);
-        let max_segments =
-            segment_limit.max(available_segments.min(spared_segments + 2 * self.live_segments));
-        if self.reclaim_request.is_some() || needed_segments <= max_segments {
+        let available_count = (segment_capacity / 5 * 4).saturating_sub(self.live_segment_count);
+        let needed_count_max =
+            segment_limit.max(available_count.min(spared_count + 2 * self.live_segment_count));
+        if self.reclaim_request.is_some() || needed_segment_count <= needed_count_max {
             return None;
         }
         let segment_number_from_end =
             |count: usize| self.segments[self.segments.len() - count].number;
-        // `last_segment` is the newest segment that must go. Records in `first_spared` and later segments
+        // `last_segment` is the newest segment that must go. Records in `first_spared_segment` and later segments
         // need not be rewritten.
-        let (last_segment, first_spared) = (
+        let (last_segment, first_spared_segment) = (
             segment_number_from_end(segment_limit + 1),
-            segment_number_from_end(spared_segments),
+            segment_number_from_end(spared_count),
         );
         let mut reclaim_lsns = BTreeMap::new();
         let old_segments = self.segments.iter();
         for segment in old_segments.take_while(|segment| segment.number <= last_segment) {
             let groups = segment.groups.iter();
-            for (group, _) in groups.filter(|(_, records)| records.are_needed) {
+            for (group, _) in groups.filter(|(_, record_range)| record_range.is_needed) {
                 reclaim_lsns
                     .entry(*group)
-                    .or_insert_with(|| self.first_lsn_from(*group, first_spared));
+                    .or_insert_with(|| self.first_lsn_from(*group, first_spared_segment));
             }
         }
         self.reclaim_request = Some(ReclaimRequest {
             last_segment,
-            needed_segments: needed_segments.saturating_sub(spared_segments),
+            needed_segment_count: needed_segment_count.saturating_sub(spared_count),
             newest_segment: segment_number_from_end(1),
         });
         Some(reclaim_lsns)
@@ -299,7 +301,12 @@ impl Ledger {
             .iter()
             .filter(|segment| segment.number >= segment_number);
         newer_segments
-            .find_map(|segment| segment.groups.get(&group).map(|records| records.first))
+            .find_map(|segment| {
+                segment
+                    .groups
+                    .get(&group)
+                    .map(|record_range| record_range.first)
+            })
             .unwrap_or_else(|| self.last_lsn(group).next())
     }
 }
@@ -316,25 +323,25 @@ mod tests {
     fn log_is_rewritten_earlier_when_less_space_is_free() {
         let segments_at_reclaim = |segment_capacity| {
             let (mut ledger, mut last_number) = (Ledger::default(), 0);
-            let mut write = |ledger: &mut Ledger, count| {
+            let mut write_segments = |ledger: &mut Ledger, count| {
                 for _ in 0..count {
                     last_number += 1;
                     ledger.add_segment(last_number, 1);
                     ledger.append(GROUP, Lsn(last_number), Lsn(last_number));
                 }
             };
-            write(&mut ledger, 42);
+            write_segments(&mut ledger, 42);
             // Forty segments are rewritten.
             let reclaim_before = ledger
                 .start_reclaim(4, segment_capacity)
                 .expect("it is long")[&GROUP];
-            write(&mut ledger, 40);
+            write_segments(&mut ledger, 40);
             ledger.release(GROUP, reclaim_before);
             while ledger.deletable_segment().is_some() {
                 ledger.remove_oldest();
             }
             while ledger.start_reclaim(4, segment_capacity).is_none() {
-                write(&mut ledger, 1);
+                write_segments(&mut ledger, 1);
             }
             ledger.segment_count()
         };
@@ -349,35 +356,39 @@ mod tests {
     fn counts_match_a_full_search() {
         let (mut ledger, mut requests, mut request_count) = (Ledger::default(), BTreeMap::new(), 0);
         let mut rng_state = 1_u64;
-        let mut draw = |below: u64| {
+        let mut random_below = |bound: u64| {
             rng_state = rng_state
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);
-            (rng_state >> 33) % below
+            (rng_state >> 33) % bound
         };
         for step in 0..10_000 {
             if step % 7 == 0 {
                 ledger.add_segment(step / 7, 1);
             }
-            let group = GroupId(draw(9) as u32);
+            let group = GroupId(random_below(9) as u32);
             let last_lsn = ledger.last_lsn(group);
-            if draw(3) > 0 {
-                ledger.append(group, last_lsn.next(), Lsn(last_lsn.0 + 1 + draw(3)));
-            } else if ledger.release(group, Lsn(last_lsn.0 + 1 - draw(4).min(last_lsn.0))) {
+            if random_below(3) > 0 {
+                ledger.append(
+                    group,
+                    last_lsn.next(),
+                    Lsn(last_lsn.0 + 1 + random_below(3)),
+                );
+            } else if ledger.release(group, Lsn(last_lsn.0 + 1 - random_below(4).min(last_lsn.0))) {
                 requests.remove(&group);
             }
             while ledger.deletable_segment().is_some() {
                 ledger.remove_oldest();
             }
-            if let Some(groups) = ledger.start_reclaim(4, usize::MAX) {
-                (requests, request_count) = (groups, request_count + 1);
+            if let Some(new_requests) = ledger.start_reclaim(4, usize::MAX) {
+                (requests, request_count) = (new_requests, request_count + 1);
             }
             let last_reclaimed_segment = ledger.reclaim_request.map(|request| request.last_segment);
             let mut pinning_groups = BTreeSet::new();
             for segment in &ledger.segments {
                 let groups = segment.groups.iter();
                 let needing_groups =
-                    groups.filter(|(group, usage)| usage.last >= ledger.released_before(**group));
+                    groups.filter(|(group, range)| range.last >= ledger.released_before(**group));
                 let needing_groups: Vec<_> = needing_groups.map(|(group, _)| *group).collect();
                 assert_eq!(segment.pin_count, needing_groups.len());
                 if Some(segment.number) <= last_reclaimed_segment {

@@ -162,13 +162,16 @@ pub struct Options {
     pub seal_after: Duration,
     /// Maximum delay before lazy records are written. Default 50 ms, which leaves time for the sync
     /// within the promised 100 ms.
+    #[doc(alias = "lazy_write_timeout")]
     pub lazy_within: Duration,
     /// A group that pins more segments than this is asked to reclaim. Default 4. A group whose live
     /// data needs that many is asked once its log is twice that size.
+    #[doc(alias = "pinned_segments_max")]
     pub reclaim_segments: usize,
     /// Bytes of zeros written ahead of the log while write groups are below 1/128 of this size.
     /// Default 1 MiB; zero disables it. Overwriting zeros saves the file system a metadata update at
     /// each sync.
+    #[doc(alias = "zero_ahead_bytes")]
     pub zero_ahead: u64,
 }
 
@@ -277,10 +280,18 @@ impl Wal {
             newest_records.entry(record.group).or_default().push(record);
         }
         let records_of = |(group, last_lsn)| {
-            let in_memory = GroupRecords::from(newest_records.remove(&group).unwrap_or_default());
-            let on_disk = GroupRecords::on_disk(opened.wal.reader.clone(), group, last_lsn);
-            let is_complete = in_memory.first() == on_disk.first();
-            (group, if is_complete { in_memory } else { on_disk })
+            let records_in_memory =
+                GroupRecords::from(newest_records.remove(&group).unwrap_or_default());
+            let records_on_disk = GroupRecords::on_disk(opened.wal.reader.clone(), group, last_lsn);
+            let is_complete = records_in_memory.first() == records_on_disk.first();
+            (
+                group,
+                if is_complete {
+                    records_in_memory
+                } else {
+                    records_on_disk
+                },
+            )
         };
         let records = opened.groups().map(records_of).collect();
         Ok((opened, records))
@@ -341,8 +352,8 @@ impl Wal {
             "a batch is bounded by the driver"
         );
         *last_lsn = append.last();
-        let (forced, bytes) = (append.forced, command.bytes());
-        self.inbox.push(command, forced, bytes);
+        let (is_forced, bytes) = (append.forced, command.bytes());
+        self.inbox.push(command, is_forced, bytes);
     }
 }
 
@@ -370,13 +381,14 @@ impl Disk for Wal {
         true
     }
 
-    fn release(&mut self, group: GroupId, before: Lsn) {
+    fn release(&mut self, group: GroupId, before_lsn: Lsn) {
         let released_before = self.released_before.entry(group).or_default();
-        if before > *released_before {
-            *released_before = before;
+        if before_lsn > *released_before {
+            *released_before = before_lsn;
             // Before the writer deletes any segment: a reader that starts now must not need one.
-            self.reader.index.release(group, before);
-            self.inbox.push(Command::Release(group, before), false, 0);
+            self.reader.index.release(group, before_lsn);
+            self.inbox
+                .push(Command::Release(group, before_lsn), false, 0);
         }
     }
 

@@ -37,6 +37,7 @@ use std::{
 pub const LOST_AND_FOUND: &str = "lost+found";
 
 /// An open log and its recovered contents.
+#[doc(alias = "OpenedLog")]
 pub struct Opened {
     /// The log, ready for appends.
     pub wal: Wal,
@@ -63,6 +64,7 @@ impl Opened {
     /// The last durable LSN of `group`, even if that record is released. The next record follows
     /// it.
     #[must_use]
+    #[doc(alias = "durable_lsn")]
     pub fn durable(&self, group: GroupId) -> Lsn {
         self.durable_lsns.get(&group).copied().unwrap_or_default()
     }
@@ -70,14 +72,18 @@ impl Opened {
 
 /// A summary of the recovery that opening a log performed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[doc(alias = "RecoveryReport")]
 pub struct Report {
     /// Segments that were read.
+    #[doc(alias = "segment_count")]
     pub segments: usize,
     /// The torn tail that was truncated. It was never acknowledged, with one undetectable
     /// exception: the last write group before a crash was acknowledged, and then corrupted before
     /// it was sealed.
+    #[doc(alias = "torn_tail")]
     pub torn: Option<TornTail>,
     /// Released segments whose deletion a crash had interrupted, and that were deleted now.
+    #[doc(alias = "leftover_segment_count")]
     pub leftovers: usize,
 }
 
@@ -201,7 +207,7 @@ pub(super) fn open(
     let lock = lock(file_system, dir)?;
     let file_names = list_files(file_system, dir)?;
     let stored_identity = read_identity(file_system, dir, &file_names, Some(expected_identity))?;
-    let mut log = recover_selected(
+    let mut recovered_log = recover_selected(
         file_system,
         dir,
         &file_names,
@@ -212,11 +218,11 @@ pub(super) fn open(
     let reader = Arc::new(Reader {
         files: Arc::clone(&files),
         dir: dir.to_owned(),
-        index: log.ledger.index.clone(),
+        index: recovered_log.ledger.index.clone(),
     });
     let segment_bytes = options
         .segment_bytes
-        .min(segment_bytes_for(file_system.capacity(dir)));
+        .min(segment_bytes_max_for(file_system.capacity(dir)));
     let mut log_dir = LogDir {
         has_reserve: recover_reserve(
             file_system,
@@ -232,17 +238,17 @@ pub(super) fn open(
         unlinked_segment: None,
     };
     let report = Report {
-        segments: log.ledger.segment_count(),
-        torn: log.torn_tail.clone(),
-        leftovers: log.leftover_segments.len(),
+        segments: recovered_log.ledger.segment_count(),
+        torn: recovered_log.torn_tail.clone(),
+        leftovers: recovered_log.leftover_segments.len(),
     };
-    let boot = prepare_boot(&mut log_dir, &log)?;
-    let new_and_previous_segments = create_first_segment(&mut log_dir, &mut log, boot)?;
-    let durable_lsns = log.ledger.last_lsns().clone();
+    let boot = prepare_boot(&mut log_dir, &recovered_log)?;
+    let new_and_previous_segments = create_first_segment(&mut log_dir, &mut recovered_log, boot)?;
+    let durable_lsns = recovered_log.ledger.last_lsns().clone();
     let inbox = Arc::new(Inbox::new());
     let disk = stored_identity.disk;
     let (segment, previous_segment) = new_and_previous_segments;
-    let mut ledger = log.ledger;
+    let mut ledger = recovered_log.ledger;
     if let Some(previous_segment) = previous_segment {
         ledger.truncate_newest(previous_segment.end);
     }
@@ -270,7 +276,12 @@ pub(super) fn open(
         wal: Wal::new(inbox, writer, lock, durable_lsns.clone(), reader),
         boot,
         disk,
-        records: log.records.by_group.into_values().flatten().collect(),
+        records: recovered_log
+            .records
+            .by_group
+            .into_values()
+            .flatten()
+            .collect(),
         report,
         durable_lsns,
     })
@@ -298,18 +309,18 @@ fn lock(files: Files<'_>, dir: &Path) -> Result<Box<dyn Send>, OpenError> {
 /// The maximum segment size for a file system of this capacity. Two segments are always
 /// preallocated, more wait to be released, snapshots need space too, and a small cluster may keep
 /// all its nodes on one file system.
-fn segment_bytes_for(capacity: Option<u64>) -> u64 {
+fn segment_bytes_max_for(capacity: Option<u64>) -> u64 {
     let capacity_share = capacity.map_or(FILE_BYTES_MAX, |capacity| capacity / 64);
     capacity_share.next_power_of_two().max(64 << 10)
 }
 
 /// Whether an intact reserve exists; deletes one that a crash left half created or half used.
-/// Allocates its `length` bytes again, because copying the directory may have made the file sparse.
+/// Allocates its `reserve_bytes` again, because copying the directory may have made the file sparse.
 fn recover_reserve(
     files: Files<'_>,
     dir: &Path,
     file_names: &[String],
-    length: u64,
+    reserve_bytes: u64,
 ) -> Result<bool, OpenError> {
     let path = dir.join(RESERVE_FILE);
     if !file_names.iter().any(|name| name == RESERVE_FILE) {
@@ -323,7 +334,9 @@ fn recover_reserve(
     };
     if is_intact {
         // A full XFS rejects this even if the space is already allocated.
-        let _ = files.open(&path).and_then(|file| file.allocate(length));
+        let _ = files
+            .open(&path)
+            .and_then(|file| file.allocate(reserve_bytes));
     } else {
         files.remove(&path).map_err(io_error("delete", &path))?;
     }
@@ -341,22 +354,24 @@ fn prepare_boot(log_dir: &mut LogDir, log: &RecoveredLog) -> Result<Boot, OpenEr
             _ => {}
         }
     }
-    if let Some(newest) = log.newest_segment {
+    if let Some(newest_segment) = log.newest_segment {
         // Truncate a torn tail, and free the preallocated space.
-        let path = log_dir.dir.join(segment_name(newest.number));
+        let path = log_dir.dir.join(segment_name(newest_segment.number));
         let file = log_dir
             .files()
             .open(&path)
             .map_err(io_error("open", &path))?;
-        if newest.length > newest.end {
-            file.set_len(newest.end).map_err(io_error("cut", &path))?;
+        if newest_segment.length > newest_segment.end {
+            file.set_len(newest_segment.end)
+                .map_err(io_error("cut", &path))?;
         }
         // Sync even without a truncation. A process killed between a write and its sync leaves a
         // valid write group in the page cache only, and it is about to be reported as durable.
-        if newest.sequence > log_dir.identity.sequence {
-            rewrite_in_place(&*file, newest.last_group_offset..newest.end).map_err(|error| {
-                to_open_error(&log_dir.dir, classify_error("write", &path)(error))
-            })?;
+        if newest_segment.sequence > log_dir.identity.sequence {
+            rewrite_in_place(&*file, newest_segment.last_group_offset..newest_segment.end)
+                .map_err(|error| {
+                    to_open_error(&log_dir.dir, classify_error("write", &path)(error))
+                })?;
         }
         file.sync().map_err(io_error("sync", &path))?;
     }
@@ -366,7 +381,9 @@ fn prepare_boot(log_dir: &mut LogDir, log: &RecoveredLog) -> Result<Boot, OpenEr
     let sync_result = log_dir.sync_dir();
     sync_result.map_err(|failure| to_open_error(&log_dir.dir, failure))?;
     // An interrupted start may have used a boot number that the identity file does not record.
-    let segment_boot = log.newest_segment.map_or(Boot(0), |newest| newest.boot);
+    let segment_boot = log
+        .newest_segment
+        .map_or(Boot(0), |newest_segment| newest_segment.boot);
     let boot = log_dir.identity.boot.max(segment_boot);
     Ok(Boot(
         boot.0

@@ -14,6 +14,7 @@ use std::{
 
 /// The location of one record on disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[doc(alias = "RecordLocation")]
 pub struct RecordPlace {
     /// The protocol group that the record belongs to.
     pub group: GroupId,
@@ -44,6 +45,7 @@ pub fn places(dir: &Path) -> Result<Vec<RecordPlace>, OpenError> {
 ///
 /// # Errors
 /// The same as [`places`].
+#[doc(alias = "record_locations_on")]
 pub fn places_on(files: &dyn FileSystem, dir: &Path) -> Result<Vec<RecordPlace>, OpenError> {
     let files = Files(files);
     let file_names = list_files(files, dir)?;
@@ -55,9 +57,9 @@ pub fn places_on(files: &dyn FileSystem, dir: &Path) -> Result<Vec<RecordPlace>,
         let file = dir.join(segment_name(segment.header.number));
         // A segment is created only after everything before it has been synced.
         sealed_count = locations.len();
-        for group in &segment.scan.groups {
+        for write_group in &segment.scan.groups {
             sealed_count = locations.len();
-            let frames = group.frames.iter();
+            let frames = write_group.frames.iter();
             locations.extend(frames.flat_map(|frame| frame_locations(&file, frame)));
         }
     })?;
@@ -70,15 +72,15 @@ pub fn places_on(files: &dyn FileSystem, dir: &Path) -> Result<Vec<RecordPlace>,
 fn frame_locations(file: &Path, frame: &Frame) -> Vec<RecordPlace> {
     let Frame::Records {
         group,
-        first,
+        first: first_lsn,
         payload_offset,
-        ends,
+        ends: end_offsets,
     } = frame
     else {
         return Vec::new();
     };
     let mut start = 0;
-    let lsns_and_ends = (first.0..).zip(ends);
+    let lsns_and_ends = (first_lsn.0..).zip(end_offsets);
     lsns_and_ends
         .map(|(lsn, end)| {
             let location = RecordPlace {

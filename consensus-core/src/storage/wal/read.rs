@@ -53,6 +53,7 @@ pub fn read_group(
 ///
 /// # Errors
 /// The same as [`read_group`].
+#[doc(alias = "read_groups_up_to_size")]
 pub fn read_short_groups(
     files: &dyn FileSystem,
     dir: &Path,
@@ -60,13 +61,17 @@ pub fn read_short_groups(
     bytes_max: usize,
 ) -> Result<BTreeMap<GroupId, Option<Vec<Recovered>>>, OpenError> {
     let by_group = read_durable(files, dir, last_lsns, bytes_max)?;
-    let records_within_limit = |read: GroupRead| {
-        let bytes: usize = read.records.iter().map(|record| record.bytes.len()).sum();
-        (read.is_complete && bytes <= bytes_max).then_some(read.records)
+    let records_within_limit = |group_read: GroupRead| {
+        let bytes: usize = group_read
+            .records
+            .iter()
+            .map(|record| record.bytes.len())
+            .sum();
+        (group_read.is_complete && bytes <= bytes_max).then_some(group_read.records)
     };
     let by_group = by_group.into_iter();
     Ok(by_group
-        .map(|(group, read)| (group, records_within_limit(read)))
+        .map(|(group, group_read)| (group, records_within_limit(group_read)))
         .collect())
 }
 
@@ -150,7 +155,7 @@ fn read_with_retries(
     must_be_complete: bool,
 ) -> Result<ReadResult, OpenError> {
     let file_system = Files(files);
-    let attempt = || -> Result<ReadResult, OpenError> {
+    let read_once = || -> Result<ReadResult, OpenError> {
         let file_names = list_files(file_system, dir)?;
         // Read the identity file before listing the directory again, so that the listing includes
         // the segment that it names.
@@ -170,22 +175,22 @@ fn read_with_retries(
             if log.ledger.last_lsn(*group) < *last_lsn {
                 return Ok(Err((*group, *last_lsn)));
             }
-            let first_unreleased = log.ledger.released_before(*group).max(Lsn(1));
-            let group_records = GroupRead {
+            let first_unreleased_lsn = log.ledger.released_before(*group).max(Lsn(1));
+            let group_read = GroupRead {
                 records: log.records.by_group.remove(group).unwrap_or_default(),
-                is_complete: log.records.last_dropped(*group) < first_unreleased,
+                is_complete: log.records.last_dropped(*group) < first_unreleased_lsn,
             };
-            by_group.insert(*group, group_records);
+            by_group.insert(*group, group_read);
         }
         Ok(Ok(by_group))
     };
-    let mut result = attempt();
+    let mut result = read_once();
     for _ in 1..ATTEMPTS_MAX {
         if matches!(&result, Ok(read_result) if read_result.is_ok() || !must_be_complete) {
             break;
         }
         thread::sleep(RETRY_DELAY);
-        result = attempt();
+        result = read_once();
     }
     result
 }

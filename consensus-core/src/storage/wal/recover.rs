@@ -122,13 +122,13 @@ pub(super) fn segment_numbers(file_names: &[String]) -> Vec<u64> {
     numbers
 }
 
-/// Reads and validates the whole log, and calls `visit` for each segment. Keeps no records.
+/// Reads and validates the whole log, and calls `visit_segment` for each segment. Keeps no records.
 pub(super) fn recover(
     files: Files<'_>,
     dir: &Path,
     file_names: &[String],
     stored_identity: StoredIdentity,
-    visit: &mut dyn FnMut(&ScannedSegment),
+    visit_segment: &mut dyn FnMut(&ScannedSegment),
 ) -> Result<RecoveredLog, OpenError> {
     recover_selected(
         files,
@@ -136,7 +136,7 @@ pub(super) fn recover(
         file_names,
         stored_identity,
         Selection::Nothing,
-        visit,
+        visit_segment,
     )
 }
 
@@ -147,11 +147,11 @@ pub(super) fn recover_selected(
     file_names: &[String],
     stored_identity: StoredIdentity,
     selection: Selection,
-    visit: &mut dyn FnMut(&ScannedSegment),
+    visit_segment: &mut dyn FnMut(&ScannedSegment),
 ) -> Result<RecoveredLog, OpenError> {
     let (mut validator, segment_numbers) =
         Validator::new(files, dir, file_names, stored_identity, selection);
-    validator.validate_segments(&segment_numbers, visit)?;
+    validator.validate_segments(&segment_numbers, visit_segment)?;
     validator.finish()
 }
 
@@ -233,18 +233,18 @@ impl<'a> Validator<'a> {
     fn validate_segments(
         &mut self,
         segment_numbers: &[u64],
-        visit: &mut dyn FnMut(&ScannedSegment),
+        visit_segment: &mut dyn FnMut(&ScannedSegment),
     ) -> Result<(), OpenError> {
         // Stay one segment behind, because a segment's end is recorded in its successor's header.
         let mut pending_segment: Option<LoadedSegment> = None;
-        for number in segment_numbers {
-            let next_segment = match self.load(*number) {
+        for segment_number in segment_numbers {
+            let next_segment = match self.load(*segment_number) {
                 Ok(next_segment) => next_segment,
                 Err(error) => {
                     if let Some(loaded_segment) = pending_segment {
                         // Collect the previous segment's records but ignore its result, which would
                         // only say that its successor is missing.
-                        let _ = self.validate_segment(loaded_segment, None, visit);
+                        let _ = self.validate_segment(loaded_segment, None, visit_segment);
                     }
                     return Err(error);
                 }
@@ -253,21 +253,21 @@ impl<'a> Validator<'a> {
                 let successor = pending_segment
                     .as_ref()
                     .map(|next_segment| &next_segment.header);
-                self.validate_segment(loaded_segment, successor, visit)?;
+                self.validate_segment(loaded_segment, successor, visit_segment)?;
             }
         }
         match pending_segment {
-            Some(loaded_segment) => self.validate_segment(loaded_segment, None, visit),
+            Some(loaded_segment) => self.validate_segment(loaded_segment, None, visit_segment),
             None => Ok(()),
         }
     }
 
-    fn path(&self, number: u64) -> PathBuf {
-        self.dir.join(segment_name(number))
+    fn path(&self, segment_number: u64) -> PathBuf {
+        self.dir.join(segment_name(segment_number))
     }
 
-    fn load(&self, number: u64) -> Result<LoadedSegment, OpenError> {
-        let file = self.path(number);
+    fn load(&self, segment_number: u64) -> Result<LoadedSegment, OpenError> {
+        let file = self.path(segment_number);
         let (bytes, written_len) = self
             .files
             .read_written(&file, FILE_BYTES_MAX)
@@ -278,7 +278,7 @@ impl<'a> Validator<'a> {
         check_equal(&file, "cluster", &stored_identity.cluster, &header.cluster)?;
         check_equal(&file, "node", &stored_identity.node, &header.node)?;
         check_equal::<DiskId>(&file, "disk", &stored_identity.disk, &header.disk)?;
-        if header.number != number {
+        if header.number != segment_number {
             let reason = format!("it was written as segment {}", header.number);
             return Err(OpenError::OlderCopy { file, why: reason });
         }
@@ -295,7 +295,7 @@ impl<'a> Validator<'a> {
         &mut self,
         mut loaded_segment: LoadedSegment,
         successor: Option<&SegmentHeader>,
-        visit: &mut dyn FnMut(&ScannedSegment),
+        visit_segment: &mut dyn FnMut(&ScannedSegment),
     ) -> Result<(), OpenError> {
         let file = self.path(loaded_segment.header.number);
         let length = loaded_segment.bytes.len() as u64;
@@ -314,7 +314,7 @@ impl<'a> Validator<'a> {
             header: loaded_segment.header,
             length,
         };
-        visit(&segment);
+        visit_segment(&segment);
         if self.log.newest_segment.is_none() {
             self.set_base_lsns(&segment.header);
         }
@@ -370,31 +370,38 @@ impl<'a> Validator<'a> {
             self.log.ledger.record_write(seed, write_group.offset..end);
             for frame in &write_group.frames {
                 match frame {
-                    Frame::Release { group, before } => {
-                        self.log.ledger.release(*group, *before);
+                    Frame::Release {
+                        group,
+                        before: before_lsn,
+                    } => {
+                        self.log.ledger.release(*group, *before_lsn);
                     }
                     Frame::Records {
                         group,
-                        first,
+                        first: first_lsn,
                         payload_offset,
-                        ends,
+                        ends: end_offsets,
                     } => {
-                        let Some(record_count) = ends.last().map(|_| ends.len() as u64) else {
+                        let Some(record_count) =
+                            end_offsets.last().map(|_| end_offsets.len() as u64)
+                        else {
                             continue;
                         };
                         let expected_lsn = self.log.ledger.last_lsn(*group).next();
-                        if *first != expected_lsn {
+                        if *first_lsn != expected_lsn {
                             let description =
-                                format!("record {first} of group {group} follows a gap");
+                                format!("record {first_lsn} of group {group} follows a gap");
                             let mut damage =
                                 Damage::new(file.to_owned(), write_group.offset, &description);
                             damage.lost = Some((*group, expected_lsn));
                             return Err(damage.into());
                         }
-                        let last_lsn = Lsn(first.0 + record_count - 1);
-                        self.log.ledger.append(*group, *first, last_lsn);
-                        let bytes = &bytes[*payload_offset as usize..];
-                        self.log.records.add_frame(*group, *first, bytes, ends);
+                        let last_lsn = Lsn(first_lsn.0 + record_count - 1);
+                        self.log.ledger.append(*group, *first_lsn, last_lsn);
+                        let payload = &bytes[*payload_offset as usize..];
+                        self.log
+                            .records
+                            .add_frame(*group, *first_lsn, payload, end_offsets);
                     }
                 }
             }

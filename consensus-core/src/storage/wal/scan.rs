@@ -59,11 +59,11 @@ pub(super) fn scan(bytes: &[u8], written_len: usize, header: &SegmentHeader, see
     let used_len = len_without_trailing_zeros(&bytes[..written_len.min(bytes.len())]) as u64;
     while scan.end < used_len {
         match decode_next_group(bytes, &scan, seed) {
-            Ok((group, chain_crc)) => {
-                scan.end = align_to_sector(group.offset + group.length);
-                scan.sequence = group.sequence;
+            Ok((write_group, chain_crc)) => {
+                scan.end = align_to_sector(write_group.offset + write_group.length);
+                scan.sequence = write_group.sequence;
                 scan.chain_crc = chain_crc;
-                scan.groups.push(group);
+                scan.groups.push(write_group);
             }
             Err(flaw) => {
                 scan.garbage_bytes = used_len - scan.end;
@@ -88,13 +88,13 @@ fn decode_next_group(bytes: &[u8], scan: &Scan, seed: u32) -> Result<(WriteGroup
     }
     let mut frames = Vec::new();
     header.decode_frames(bytes, scan.end, &mut frames)?;
-    let group = WriteGroup {
+    let write_group = WriteGroup {
         offset: scan.end,
         length: header.length,
         sequence: header.sequence,
         frames,
     };
-    Ok((group, header.chain_crc))
+    Ok((write_group, header.chain_crc))
 }
 
 /// Searches for later write groups after an invalid one. Tries every sector, because a length in
@@ -139,11 +139,14 @@ fn add_proven_lsns(
     let _ = header.decode_frames(bytes, offset, &mut frames);
     for frame in frames {
         if let Frame::Records {
-            group, first, ends, ..
+            group,
+            first: first_lsn,
+            ends: end_offsets,
+            ..
         } = frame
-            && !ends.is_empty()
+            && !end_offsets.is_empty()
         {
-            proven_lsns.push((group, Lsn(first.0 + ends.len() as u64 - 1)));
+            proven_lsns.push((group, Lsn(first_lsn.0 + end_offsets.len() as u64 - 1)));
         }
     }
 }
@@ -173,18 +176,18 @@ mod tests {
         (header, bytes, seed)
     }
 
-    /// Scans a segment with one write group of one record, which `change` may modify before the
+    /// Scans a segment with one write group of one record, which `modify_bytes` may modify before the
     /// checksums are computed.
-    fn scan_forged(change: impl FnOnce(&mut [u8])) -> Scan {
+    fn scan_forged(modify_bytes: impl FnOnce(&mut [u8])) -> Scan {
         let (header, mut bytes, seed) = empty_segment();
         let mut append = crate::storage::Append::new(GroupId(0), Lsn(1));
         append.push(|out| out.extend_from_slice(b"payload"));
-        let mut group = GroupBuffer::default();
-        group.start(&[]);
-        group.append(append);
-        group.finish(seed, 512, 1, 0);
-        group.forge(seed, 512, change);
-        bytes.extend_from_slice(group.bytes());
+        let mut buffer = GroupBuffer::default();
+        buffer.start(&[]);
+        buffer.append(append);
+        buffer.finish(seed, 512, 1, 0);
+        buffer.forge(seed, 512, modify_bytes);
+        bytes.extend_from_slice(buffer.bytes());
         scan(&bytes, bytes.len(), &header, seed)
     }
 

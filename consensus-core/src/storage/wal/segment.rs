@@ -82,21 +82,29 @@ pub(super) struct Segment {
     pub(super) length: u64,
     /// The file has been zero-filled from `end` up to this offset.
     pub(super) zeroed_end: u64,
-    direct: Appender,
+    direct_appender: Appender,
 }
 
 impl Segment {
-    /// Writes `group` at `end`, followed by zeros up to `zeros_end`. Does not sync or advance
+    /// Writes `write_group` at `end`, followed by zeros up to `zeros_end`. Does not sync or advance
     /// `end`.
-    pub(super) fn write(&mut self, group: &EncodedGroup<'_>, zeros_end: u64) -> io::Result<()> {
-        let end = self.end + group.length();
+    pub(super) fn write(
+        &mut self,
+        write_group: &EncodedGroup<'_>,
+        zeros_end: u64,
+    ) -> io::Result<()> {
+        let end = self.end + write_group.length();
         let blocks_end = end.next_multiple_of(BLOCK).max(zeros_end / BLOCK * BLOCK);
         // A direct write covers whole blocks, and the segment's last block may be partial.
-        if blocks_end <= self.length && self.direct.append(group.pieces(), self.end, blocks_end)? {
+        if blocks_end <= self.length
+            && self
+                .direct_appender
+                .append(write_group.pieces(), self.end, blocks_end)?
+        {
             return Ok(());
         }
         let mut offset = self.end;
-        for piece in group.pieces() {
+        for piece in write_group.pieces() {
             write_all(&*self.file, piece, offset)?;
             offset += piece.len() as u64;
         }
@@ -131,14 +139,14 @@ impl LogDir {
 
     /// How many segments the log could have on this file system, given that it has `segment_count` now.
     pub(super) fn segment_capacity(&self, segment_count: usize) -> usize {
-        let free_segments = self
+        let free_segment_count = self
             .files()
             .free_bytes(&self.dir)
             .map(|free_bytes| free_bytes / self.segment_bytes);
-        let free_segments = free_segments.map_or(usize::MAX, |free_segments| {
-            usize::try_from(free_segments).unwrap_or(usize::MAX)
+        let free_segment_count = free_segment_count.map_or(usize::MAX, |free_segment_count| {
+            usize::try_from(free_segment_count).unwrap_or(usize::MAX)
         });
-        free_segments.saturating_add(segment_count)
+        free_segment_count.saturating_add(segment_count)
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -176,7 +184,7 @@ impl LogDir {
         let direct_file = self.files().open_direct(&path);
         Ok(Segment {
             file,
-            direct: Appender::new(direct_file, &header_bytes),
+            direct_appender: Appender::new(direct_file, &header_bytes),
             path,
             number: header.number,
             seed,

@@ -63,7 +63,7 @@ struct UnsyncedGroup {
 /// The writer's state that starts out empty.
 #[derive(Default)]
 pub(super) struct State {
-    batch: Vec<Command>,
+    incoming_commands: Vec<Command>,
     /// Commands taken from the inbox that are not in a write group yet.
     queue: Queue,
     write_group: GroupBuffer,
@@ -145,9 +145,15 @@ impl Writer {
             let lazy_timeout = self.options.lazy_within;
             let wake_reason = self
                 .inbox
-                .wait(&mut self.state.batch, lazy_timeout, next_deadline)
+                .wait(
+                    &mut self.state.incoming_commands,
+                    lazy_timeout,
+                    next_deadline,
+                )
                 .await;
-            self.state.queue.extend(self.state.batch.drain(..));
+            self.state
+                .queue
+                .extend(self.state.incoming_commands.drain(..));
             match wake_reason {
                 WakeReason::Work => self.write_pending().await?,
                 WakeReason::Timer => self.on_timer(seal_at)?,
@@ -161,14 +167,16 @@ impl Writer {
     async fn write_pending(&mut self) -> Result<(), DiskFailure> {
         while !self.state.queue.is_empty() {
             self.wait_for_group_commit();
-            let length = self.build_write_group();
-            if !self.write_and_sync(length).await? {
+            let write_group_len = self.build_write_group();
+            if !self.write_and_sync(write_group_len).await? {
                 return Ok(());
             }
             // Under constant load this loop never returns to the timers, so retry here.
             self.retry_reserve_if_due()?;
-            self.inbox.drain_into(&mut self.state.batch);
-            self.state.queue.extend(self.state.batch.drain(..));
+            self.inbox.drain_into(&mut self.state.incoming_commands);
+            self.state
+                .queue
+                .extend(self.state.incoming_commands.drain(..));
         }
         Ok(())
     }
@@ -186,13 +194,15 @@ impl Writer {
             && self.inbox.now() - started_at < GROUP_COMMIT_DELAY_MAX
         {
             thread::yield_now();
-            self.inbox.drain_into(&mut self.state.batch);
-            idle_yields = if self.state.batch.is_empty() {
+            self.inbox.drain_into(&mut self.state.incoming_commands);
+            idle_yields = if self.state.incoming_commands.is_empty() {
                 idle_yields + 1
             } else {
                 0
             };
-            self.state.queue.extend(self.state.batch.drain(..));
+            self.state
+                .queue
+                .extend(self.state.incoming_commands.drain(..));
         }
     }
 
@@ -210,14 +220,14 @@ impl Writer {
         state.releases.clear();
         state.record_bytes = 0;
         let free_bytes = self.segment.length.saturating_sub(self.segment.end);
-        let mut is_first = true;
+        let mut is_first_command = true;
         while let Some(command) = state.queue.front() {
             let encoded_bytes = command.encoded_len();
             // The first command may exceed a segment, and then gets a segment of its own size.
-            if !is_first && state.write_group.length() + encoded_bytes > free_bytes {
+            if !is_first_command && state.write_group.length() + encoded_bytes > free_bytes {
                 break;
             }
-            is_first = false;
+            is_first_command = false;
             match state.queue.pop() {
                 Some(Command::Append(append, splices)) => state.append(append, splices),
                 Some(Command::Rewrite(append)) => {
@@ -236,21 +246,21 @@ impl Writer {
 
     /// Writes and syncs the buffered write group, retrying while the disk is full. Returns false if
     /// the log is closed first.
-    async fn write_and_sync(&mut self, length: u64) -> Result<bool, DiskFailure> {
+    async fn write_and_sync(&mut self, write_group_len: u64) -> Result<bool, DiskFailure> {
         let mut retry_delay = RETRY_DELAY_MIN;
         loop {
             // Under load, or on a full disk, the writer does not return to its timers.
             self.check_directory_if_due()?;
             let result = self
                 .update_identity_version()
-                .and_then(|()| self.ensure_space(length))
+                .and_then(|()| self.ensure_space(write_group_len))
                 .and_then(|()| self.write());
             match result {
-                Ok(group) => {
+                Ok(unsynced_group) => {
                     // Unlike a write, a failed sync is never retried. The kernel may have dropped
                     // the dirty pages, and a second sync would then succeed without them.
                     self.inbox.simulate_sync_latency().await;
-                    self.sync(group)?;
+                    self.sync(unsynced_group)?;
                     break;
                 }
                 Err(WriteFailure::Broken(failure)) => return Err(failure),
@@ -258,7 +268,7 @@ impl Writer {
             }
             if self.log_dir.has_reserve {
                 // The current segment has no space after all, so continue in the reserve.
-                match self.roll_segment(length) {
+                match self.roll_segment(write_group_len) {
                     Ok(()) => continue,
                     Err(WriteFailure::Full) => {}
                     Err(WriteFailure::Broken(failure)) => return Err(failure),
@@ -333,13 +343,13 @@ impl Writer {
         self.log_dir.write_identity(identity)
     }
 
-    /// Switches to the next segment if `length` bytes do not fit this one.
-    fn ensure_space(&mut self, length: u64) -> Result<(), WriteFailure> {
-        let has_room = self.segment.end + length <= self.segment.length;
+    /// Switches to the next segment if `write_group_len` bytes do not fit this one.
+    fn ensure_space(&mut self, write_group_len: u64) -> Result<(), WriteFailure> {
+        let has_room = self.segment.end + write_group_len <= self.segment.length;
         if has_room && self.state.next_segment.is_none() {
             return Ok(());
         }
-        self.roll_segment(length)
+        self.roll_segment(write_group_len)
     }
 
     /// Writes the group in the buffer. It counts only after [`sync`](Self::sync).
@@ -349,13 +359,13 @@ impl Writer {
             "a segment must not grow once its successor's header records its end"
         );
         let segment = &mut self.segment;
-        let group = self.state.write_group.finish(
+        let encoded_group = self.state.write_group.finish(
             segment.seed,
             segment.end,
             self.sequence + 1,
             self.chain_crc,
         );
-        let length = group.length();
+        let length = encoded_group.length();
         let end = segment.end + length;
         // Overwriting zeros makes a sync cheaper than writing into preallocated space, whose extent
         // must be marked as written. It also writes everything twice, which from 8 KiB per write
@@ -372,7 +382,7 @@ impl Writer {
             zeros_end = (end + zero_ahead_bytes).min(segment.length);
             segment.zeroed_end = zeros_end;
         }
-        let result = segment.write(&group, zeros_end);
+        let result = segment.write(&encoded_group, zeros_end);
         let path = &segment.path;
         if let Err(error) = result {
             let failure = classify_error("write", path)(error);
@@ -388,11 +398,11 @@ impl Writer {
         }
         Ok(UnsyncedGroup {
             end,
-            chain_crc: group.chain_crc,
+            chain_crc: encoded_group.chain_crc,
         })
     }
 
-    fn sync(&mut self, group: UnsyncedGroup) -> Result<(), DiskFailure> {
+    fn sync(&mut self, unsynced_group: UnsyncedGroup) -> Result<(), DiskFailure> {
         let segment = &mut self.segment;
         tolerate_full_disk(
             segment
@@ -401,12 +411,15 @@ impl Writer {
                 .map_err(fatal_error("fdatasync", &segment.path)),
         )?;
         self.inbox.count_sync();
-        assert!(group.end > segment.end, "a write group extends its segment");
+        assert!(
+            unsynced_group.end > segment.end,
+            "a write group extends its segment"
+        );
         self.ledger
-            .record_write(segment.seed, segment.end..group.end);
-        segment.end = group.end;
+            .record_write(segment.seed, segment.end..unsynced_group.end);
+        segment.end = unsynced_group.end;
         self.sequence += 1;
-        self.chain_crc = group.chain_crc;
+        self.chain_crc = unsynced_group.chain_crc;
         Ok(())
     }
 
@@ -506,14 +519,14 @@ impl Writer {
     }
 
     /// Switches to a new segment. May be retried after [`WriteFailure::Full`].
-    fn roll_segment(&mut self, length: u64) -> Result<(), WriteFailure> {
+    fn roll_segment(&mut self, write_group_len: u64) -> Result<(), WriteFailure> {
         // A segment created in a directory that replaced ours would pass every later check.
         self.check_directory().map_err(WriteFailure::Broken)?;
         let mut segment = match self.state.next_segment.take() {
             Some(segment) => segment,
             None => {
                 let header = self.next_header();
-                let length = header.first_group_offset() + length;
+                let length = header.first_group_offset() + write_group_len;
                 self.log_dir.create_segment(&header, length)?
             }
         };
@@ -565,11 +578,11 @@ impl Writer {
     fn seal(&mut self) -> Result<(), DiskFailure> {
         self.state.unsealed_since = None;
         self.state.write_group.start(&self.state.acknowledged_lsns);
-        let length = self.state.write_group.length();
+        let seal_len = self.state.write_group.length();
         // Skip the seal on a full disk: the next write group serves as one.
-        match self.ensure_space(length).and_then(|()| self.write()) {
-            Ok(group) => {
-                self.sync(group)?;
+        match self.ensure_space(seal_len).and_then(|()| self.write()) {
+            Ok(unsynced_group) => {
+                self.sync(unsynced_group)?;
                 self.state.acknowledged_lsns.clear();
             }
             Err(WriteFailure::Full) => {}
@@ -650,7 +663,7 @@ fn extend_ranges(lsn_ranges: &mut Vec<(GroupId, Lsn, Lsn)>, append: &Append) {
         .iter_mut()
         .find(|(group, ..)| *group == append.group)
     {
-        Some((_, _, last)) => *last = append.last(),
+        Some((_, _, last_lsn)) => *last_lsn = append.last(),
         None => lsn_ranges.push((append.group, append.first, append.last())),
     }
 }

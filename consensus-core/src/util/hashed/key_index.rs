@@ -10,11 +10,11 @@ type InlineKey = [u8; INLINE_BYTES];
 
 #[inline]
 fn to_inline_key(key: &[u8]) -> Option<InlineKey> {
-    let mut padded = [0; INLINE_BYTES];
-    let [content @ .., length] = &mut padded;
+    let mut inline_key = [0; INLINE_BYTES];
+    let [content @ .., length] = &mut inline_key;
     content.get_mut(..key.len())?.copy_from_slice(key);
     *length = key.len() as u8;
-    Some(padded)
+    Some(inline_key)
 }
 
 /// Maps keys to positions. Short keys are stored in the table itself, because comparing a key on

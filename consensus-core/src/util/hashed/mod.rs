@@ -111,11 +111,14 @@ impl<K: Hash + Ord + Clone, V> HashedMap<K, V> {
         self.get(key).is_some()
     }
 
-    /// The value of `key`. If there is none, inserts the result of `create`, whose key must be equal
+    /// The value of `key`. If there is none, inserts the result of `create_entry`, whose key must be equal
     /// to `key`.
     #[inline]
-    pub fn get_or_insert_with(&mut self, key: &K, create: impl FnOnce() -> (K, V)) -> &mut V {
-        &mut self.table.find_or_insert_with(digest(key), key, create).1
+    pub fn get_or_insert_with(&mut self, key: &K, create_entry: impl FnOnce() -> (K, V)) -> &mut V {
+        &mut self
+            .table
+            .find_or_insert_with(digest(key), key, create_entry)
+            .1
     }
 
     /// The value of `key`. If there is none, inserts the default.
@@ -131,8 +134,8 @@ impl<K: Hash + Ord + Clone, V> HashedMap<K, V> {
     #[inline]
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let hash = digest(&key);
-        if let Some((_, previous)) = self.table.find_mut(hash, &key) {
-            return Some(mem::replace(previous, value));
+        if let Some((_, stored_value)) = self.table.find_mut(hash, &key) {
+            return Some(mem::replace(stored_value, value));
         }
         self.table.insert_unique(hash, (key, value));
         None
@@ -154,16 +157,16 @@ impl<K: Hash + Ord + Clone, V> HashedMap<K, V> {
     /// The keys of the entries that satisfy `predicate`, in order.
     pub fn keys_where(&self, predicate: impl Fn(&K, &V) -> bool) -> Vec<K> {
         let entries = self.table.iter_unordered();
-        let matching = entries.filter(|(key, value)| predicate(key, value));
-        let mut keys: Vec<K> = matching.map(|(key, _)| key.clone()).collect();
+        let matching_entries = entries.filter(|(key, value)| predicate(key, value));
+        let mut keys: Vec<K> = matching_entries.map(|(key, _)| key.clone()).collect();
         keys.sort_unstable();
         keys
     }
 
     /// All entries, sorted by key.
     pub fn iter(&self) -> vec::IntoIter<(&K, &V)> {
-        let sorted = self.table.sorted_entries().into_iter();
-        let entries: Vec<_> = sorted.map(|(key, value)| (key, value)).collect();
+        let sorted_entries = self.table.sorted_entries().into_iter();
+        let entries: Vec<_> = sorted_entries.map(|(key, value)| (key, value)).collect();
         entries.into_iter()
     }
 

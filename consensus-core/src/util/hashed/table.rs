@@ -85,8 +85,8 @@ impl<K, T> Table<K, T> {
     /// The caller must not let the order of the entries have any effect.
     pub(crate) fn iter_unordered(&self) -> impl Iterator<Item = &T> {
         let extension_entries = self.extension.iter().flat_map(|extension| {
-            let in_segments = extension.segments.iter().flatten();
-            in_segments.chain(extension.overflow.values())
+            let segment_entries = extension.segments.iter().flatten();
+            segment_entries.chain(extension.overflow.values())
         });
         self.first_segment.iter().chain(extension_entries)
     }
@@ -94,8 +94,8 @@ impl<K, T> Table<K, T> {
     /// See [`iter_unordered`](Self::iter_unordered).
     pub(crate) fn iter_unordered_mut(&mut self) -> impl Iterator<Item = &mut T> {
         let extension_entries = self.extension.iter_mut().flat_map(|extension| {
-            let in_segments = extension.segments.iter_mut().flatten();
-            in_segments.chain(extension.overflow.values_mut())
+            let segment_entries = extension.segments.iter_mut().flatten();
+            segment_entries.chain(extension.overflow.values_mut())
         });
         self.first_segment.iter_mut().chain(extension_entries)
     }
@@ -106,8 +106,8 @@ impl<K, T> Table<K, T> {
             .extension
             .map(|extension| (extension.segments, extension.overflow))
             .unwrap_or_default();
-        let in_segments = iter::once(self.first_segment).chain(segments).flatten();
-        in_segments.chain(overflow.into_values())
+        let segment_entries = iter::once(self.first_segment).chain(segments).flatten();
+        segment_entries.chain(overflow.into_values())
     }
 
     #[inline]
@@ -180,14 +180,14 @@ impl<K: Ord + Borrow<T::Key>, T: Keyed<Key: ToOwned<Owned = K>>> Table<K, T> {
         &mut self,
         hash: u64,
         key: &T::Key,
-        create: impl FnOnce() -> T,
+        create_entry: impl FnOnce() -> T,
     ) -> &mut T {
         let found_entry = match self.find_bucket(hash, key) {
             Some(bucket) => self.segment_mut(hash).get_bucket_mut(bucket),
             None if self.find_in_overflow(key).is_some() => {
                 self.ensure_extension().overflow.get_mut(key)
             }
-            None => return self.insert_unique(hash, create()),
+            None => return self.insert_unique(hash, create_entry()),
         };
         found_entry.expect("the entry has just been found")
     }
@@ -195,8 +195,8 @@ impl<K: Ord + Borrow<T::Key>, T: Keyed<Key: ToOwned<Owned = K>>> Table<K, T> {
     /// Inserts an entry whose key is not in the table.
     pub(crate) fn insert_unique(&mut self, hash: u64, entry: T) -> &mut T {
         debug_assert_eq!(hash, entry.key_hash(), "the entry has another key");
-        let extra_segments = self.extension.as_ref().map_or(0, |e| e.segments.len());
-        if self.len() >= (extra_segments + 1) * SEGMENT_LEN_AVERAGE {
+        let extra_segment_count = self.extension.as_ref().map_or(0, |e| e.segments.len());
+        if self.len() >= (extra_segment_count + 1) * SEGMENT_LEN_AVERAGE {
             self.split();
         }
         let segment = self.segment(hash);
@@ -217,7 +217,7 @@ impl<K: Ord + Borrow<T::Key>, T: Keyed<Key: ToOwned<Owned = K>>> Table<K, T> {
     #[inline]
     pub(crate) fn remove(&mut self, hash: u64, key: &T::Key) -> Option<T> {
         let segment = self.segment_mut(hash);
-        let removed = match segment.find_entry(hash, |entry| entry.key() == key) {
+        let removed_entry = match segment.find_entry(hash, |entry| entry.key() == key) {
             Ok(occupied) => occupied.remove().0,
             Err(_) => self.extension.as_mut()?.overflow.remove(key)?,
         };
@@ -228,7 +228,7 @@ impl<K: Ord + Borrow<T::Key>, T: Keyed<Key: ToOwned<Owned = K>>> Table<K, T> {
                 *self = Self::new();
             }
         }
-        Some(removed)
+        Some(removed_entry)
     }
 
     /// Adds a segment, which takes about half of the entries of one other segment.
@@ -236,12 +236,13 @@ impl<K: Ord + Borrow<T::Key>, T: Keyed<Key: ToOwned<Owned = K>>> Table<K, T> {
     fn split(&mut self) {
         let segments = &mut self.ensure_extension().segments;
         segments.push(HashTable::new());
-        let extra_segments = segments.len();
-        let source = match (extra_segments - (1 << extra_segments.ilog2())).checked_sub(1) {
-            Some(index) => &mut segments[index],
-            None => &mut self.first_segment,
-        };
-        for entry in mem::take(source) {
+        let extra_segment_count = segments.len();
+        let segment_to_split =
+            match (extra_segment_count - (1 << extra_segment_count.ilog2())).checked_sub(1) {
+                Some(index) => &mut segments[index],
+                None => &mut self.first_segment,
+            };
+        for entry in mem::take(segment_to_split) {
             let hash = entry.key_hash();
             self.segment_mut(hash)
                 .insert_unique(hash, entry, T::key_hash);

@@ -6,31 +6,31 @@ std::thread_local! {
     static KEY_OPERATIONS: Cell<usize> = const { Cell::new(0) };
 }
 
-/// A key that counts how often it is hashed or compared, and has only `HASHES` different hashes.
+/// A key that counts how often it is hashed or compared, and has only `HASH_COUNT` different hashes.
 #[derive(Clone, Copy, Debug, Eq)]
-struct Key<const HASHES: u64>(u64);
+struct Key<const HASH_COUNT: u64>(u64);
 
-impl<const HASHES: u64> Hash for Key<HASHES> {
+impl<const HASH_COUNT: u64> Hash for Key<HASH_COUNT> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         KEY_OPERATIONS.set(KEY_OPERATIONS.get() + 1);
-        state.write_u64(self.0 % HASHES);
+        state.write_u64(self.0 % HASH_COUNT);
     }
 }
 
-impl<const HASHES: u64> Ord for Key<HASHES> {
+impl<const HASH_COUNT: u64> Ord for Key<HASH_COUNT> {
     fn cmp(&self, other: &Self) -> Ordering {
         KEY_OPERATIONS.set(KEY_OPERATIONS.get() + 1);
         self.0.cmp(&other.0)
     }
 }
 
-impl<const HASHES: u64> PartialOrd for Key<HASHES> {
+impl<const HASH_COUNT: u64> PartialOrd for Key<HASH_COUNT> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl<const HASHES: u64> PartialEq for Key<HASHES> {
+impl<const HASH_COUNT: u64> PartialEq for Key<HASH_COUNT> {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
@@ -42,42 +42,45 @@ fn count_key_operations<T>(action: impl FnOnce() -> T) -> usize {
     KEY_OPERATIONS.get()
 }
 
-fn compare_with_a_b_tree<const HASHES: u64>() {
-    let (mut map, mut expected) = (HashedMap::new(), BTreeMap::new());
+fn compare_with_a_b_tree<const HASH_COUNT: u64>() {
+    let (mut map, mut expected_map) = (HashedMap::new(), BTreeMap::new());
     for step in 0..40_000_u64 {
-        let key = Key::<HASHES>(digest(&step) % 12_007);
+        let key = Key::<HASH_COUNT>(digest(&step) % 12_007);
         match step % 5 {
-            0 => assert_eq!(map.remove(&key), expected.remove(&key)),
-            1 => assert_eq!(map.get_mut(&key), expected.get_mut(&key)),
-            2 => assert_eq!(map.get_or_default(key), expected.entry(key).or_default()),
-            _ => assert_eq!(map.insert(key, step), expected.insert(key, step)),
+            0 => assert_eq!(map.remove(&key), expected_map.remove(&key)),
+            1 => assert_eq!(map.get_mut(&key), expected_map.get_mut(&key)),
+            2 => assert_eq!(
+                map.get_or_default(key),
+                expected_map.entry(key).or_default()
+            ),
+            _ => assert_eq!(map.insert(key, step), expected_map.insert(key, step)),
         }
-        assert_eq!(map.get(&key), expected.get(&key));
-        assert_eq!(map.len(), expected.len());
+        assert_eq!(map.get(&key), expected_map.get(&key));
+        assert_eq!(map.len(), expected_map.len());
     }
     assert!(map.len() > 5_000, "several segments were split");
     map.retain(|_, value| *value < 35_000);
-    expected.retain(|_, value| *value < 35_000);
-    assert_eq!(format!("{map:?}"), format!("{expected:?}"));
-    assert!(map.iter_mut().eq(expected.iter_mut()));
-    assert_eq!(map.count_where(|_, _| true), expected.len());
+    expected_map.retain(|_, value| *value < 35_000);
+    assert_eq!(format!("{map:?}"), format!("{expected_map:?}"));
+    assert!(map.iter_mut().eq(expected_map.iter_mut()));
+    assert_eq!(map.count_where(|_, _| true), expected_map.len());
     assert_eq!(
         map.min_of(|key, _| Some(*key)).as_ref(),
-        expected.keys().min()
+        expected_map.keys().min()
     );
     assert_eq!(
         map.max_of(|key, _| Some(*key)).as_ref(),
-        expected.keys().max()
+        expected_map.keys().max()
     );
 
-    let mut reversed: HashedMap<_, _> = expected.clone().into_iter().rev().collect();
-    assert!(reversed == map && digest(&reversed) == digest(&map));
-    reversed
+    let mut reversed_map: HashedMap<_, _> = expected_map.clone().into_iter().rev().collect();
+    assert!(reversed_map == map && digest(&reversed_map) == digest(&map));
+    reversed_map
         .iter_mut()
         .take(1)
         .for_each(|(_, value)| *value += 1);
-    assert!(reversed != map && digest(&reversed) != digest(&map));
-    assert!(map.into_iter().eq(expected));
+    assert!(reversed_map != map && digest(&reversed_map) != digest(&map));
+    assert!(map.into_iter().eq(expected_map));
 }
 
 #[test]

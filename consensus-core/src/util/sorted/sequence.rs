@@ -133,8 +133,8 @@ impl<K: Sequential, V> SequenceMap<K, V> {
         self.get(key).is_some()
     }
 
-    /// Returns the value for `key`, first inserting the result of `create` if there is none.
-    pub fn get_or_insert_with(&mut self, key: K, create: impl FnOnce() -> V) -> &mut V {
+    /// Returns the value for `key`, first inserting the result of `create_value` if there is none.
+    pub fn get_or_insert_with(&mut self, key: K, create_value: impl FnOnce() -> V) -> &mut V {
         let (page_number, bit) = locate(key);
         let page = self.pages.entry(page_number).or_insert_with(|| Page {
             occupied_bits: 0,
@@ -142,8 +142,8 @@ impl<K: Sequential, V> SequenceMap<K, V> {
         });
         let index = page.find(bit).unwrap_or_else(|index| {
             match index == page.entries.len() {
-                true => page.entries.push_back((key, create())),
-                false => page.entries.insert(index, (key, create())),
+                true => page.entries.push_back((key, create_value())),
+                false => page.entries.insert(index, (key, create_value())),
             }
             page.occupied_bits |= bit;
             self.len += 1;
@@ -155,8 +155,8 @@ impl<K: Sequential, V> SequenceMap<K, V> {
     /// Sets the value for `key` and returns the previous value.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let mut value = Some(value);
-        let stored = self.get_or_insert_with(key, || value.take().expect("it was just set"));
-        value.map(|value| mem::replace(stored, value))
+        let stored_value = self.get_or_insert_with(key, || value.take().expect("it was just set"));
+        value.map(|value| mem::replace(stored_value, value))
     }
 
     /// Removes `key` and returns its value.
@@ -184,11 +184,11 @@ impl<K: Sequential, V> SequenceMap<K, V> {
         Some((key, self.remove(&key)?))
     }
 
-    /// Keeps only the entries for which `keep` returns `true`. Visits them in order.
-    pub fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
+    /// Keeps only the entries for which `should_keep` returns `true`. Visits them in order.
+    pub fn retain(&mut self, mut should_keep: impl FnMut(&K, &mut V) -> bool) {
         self.pages.retain(|_, page| {
             page.entries.retain_mut(|(key, value)| {
-                let is_kept = keep(key, value);
+                let is_kept = should_keep(key, value);
                 if !is_kept {
                     page.occupied_bits &= !locate(*key).1;
                     self.len -= 1;
@@ -202,13 +202,13 @@ impl<K: Sequential, V> SequenceMap<K, V> {
     /// The entries whose keys are in `range`, in order.
     pub fn range(&self, range: impl RangeBounds<K>) -> impl Iterator<Item = (&K, &V)> {
         let (start, end) = (range.start_bound().cloned(), range.end_bound().cloned());
-        let first_page = match start {
+        let first_page_number = match start {
             Bound::Included(key) | Bound::Excluded(key) => locate(key).0,
             Bound::Unbounded => 0,
         };
         let entries = self
             .pages
-            .range(first_page..)
+            .range(first_page_number..)
             .flat_map(|(_, page)| &page.entries);
         entries
             .skip_while(move |(key, _)| !(start, Bound::Unbounded).contains(key))

@@ -7,7 +7,7 @@ use net_quic::testing::TestDir;
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// Runs `test` with a client of a node that retains two sessions.
-async fn run(test: impl AsyncFnOnce(Client)) {
+async fn with_client(test: impl AsyncFnOnce(Client)) {
     let dir = TestDir::new(1);
     let settings = dir.settings::<MultiPaxos>(NodeId(1)).unwrap();
     let limits = Limits {
@@ -22,15 +22,18 @@ async fn run(test: impl AsyncFnOnce(Client)) {
 
 #[tokio::test]
 async fn queries_evict_no_session() {
-    run(async |client| {
+    with_client(async |client| {
         let mut caller = Caller::connect(&client).await.unwrap();
         for _ in 0..2 {
             let name = "door".into();
             let outcome = query(&client, &Operation::Holder { name }).await.unwrap();
             assert_eq!(outcome, Outcome::Free {});
         }
-        let opened = caller.execute(&Operation::Open { lease: 1 }).await.unwrap();
-        assert!(matches!(opened, Outcome::Session { .. }), "{opened:?}");
+        let open_outcome = caller.execute(&Operation::Open { lease: 1 }).await.unwrap();
+        assert!(
+            matches!(open_outcome, Outcome::Session { .. }),
+            "{open_outcome:?}"
+        );
     })
     .await;
 }
@@ -38,7 +41,7 @@ async fn queries_evict_no_session() {
 /// The purpose of a long lease is to outlive an outage.
 #[tokio::test]
 async fn holder_retries_until_its_lease_expires() {
-    run(async |client| {
+    with_client(async |client| {
         let caller = Caller::connect(&client).await.unwrap();
         let holder = Holder::open(caller, HOUR).await.unwrap();
         assert!(holder.caller.0.patience >= HOUR);

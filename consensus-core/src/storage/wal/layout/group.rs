@@ -70,7 +70,7 @@ impl EncodedGroup<'_> {
             core::iter::once(0).chain(self.large_appends.iter().map(|(position, _)| *position));
         let end_offsets = self.large_appends.iter().map(|(position, _)| *position);
         let inline_bytes = start_offsets.zip(end_offsets.chain([self.bytes.len()]));
-        let inline_bytes = inline_bytes.map(|(begin, end)| &self.bytes[begin..end]);
+        let inline_bytes = inline_bytes.map(|(start, end)| &self.bytes[start..end]);
         let large_appends = self.large_appends.iter().map(|(_, append)| Some(append));
         inline_bytes
             .zip(large_appends.chain([None]))
@@ -149,8 +149,8 @@ impl GroupBuffer {
         self.inline_len = self.bytes.len();
     }
 
-    pub(in super::super) fn release(&mut self, group: GroupId, before: Lsn) {
-        self.push_frame_header(KIND_RELEASE, 0, group, 0, before);
+    pub(in super::super) fn release(&mut self, group: GroupId, before_lsn: Lsn) {
+        self.push_frame_header(KIND_RELEASE, 0, group, 0, before_lsn);
         self.inline_len = self.bytes.len();
     }
 
@@ -196,19 +196,19 @@ impl GroupBuffer {
         let mut large_appends = self.large_appends.iter().peekable();
         let mut position = GROUP_HEADER_BYTES + SEAL_ENTRY_BYTES * self.seal_count as usize;
         while position < self.inline_len {
-            let mut end =
+            let mut frame_end =
                 position + FRAME_HEADER_BYTES + u32_at(&self.bytes, position + 4) as usize;
             // The body of a large frame is not in `bytes`: it follows the frame's inline part.
-            let body = large_appends.next_if(|(body_offset, _)| *body_offset <= end);
-            if let Some((body_offset, _)) = body {
-                end = *body_offset;
+            let large_body = large_appends.next_if(|(body_offset, _)| *body_offset <= frame_end);
+            if let Some((body_offset, _)) = large_body {
+                frame_end = *body_offset;
             }
-            tail_crc = crc32c::crc32c_append(tail_crc, &self.bytes[position + 4..end]);
-            if let Some((_, body)) = body {
-                tail_crc = body.pieces().fold(tail_crc, crc32c::crc32c_append);
+            tail_crc = crc32c::crc32c_append(tail_crc, &self.bytes[position + 4..frame_end]);
+            if let Some((_, large_body)) = large_body {
+                tail_crc = large_body.pieces().fold(tail_crc, crc32c::crc32c_append);
             }
             self.bytes[position..position + 4].copy_from_slice(&tail_crc.to_le_bytes());
-            position = end;
+            position = frame_end;
         }
         self.bytes[4..8].copy_from_slice(&GROUP_MAGIC.to_le_bytes());
         self.bytes[8..16].copy_from_slice(&sequence.to_le_bytes());
@@ -238,27 +238,28 @@ impl GroupBuffer {
 /// For tests of the decoder: forges a write group with arbitrary content and valid checksums.
 #[cfg(test)]
 impl GroupBuffer {
-    /// Lets `change` modify a finished write group that has one frame and seals nothing. Then
+    /// Lets `modify_bytes` modify a finished write group that has one frame and seals nothing. Then
     /// recomputes the checksums, as far as the modified lengths allow.
     pub(in super::super) fn forge(
         &mut self,
         seed: u32,
         offset: u64,
-        change: impl FnOnce(&mut [u8]),
+        modify_bytes: impl FnOnce(&mut [u8]),
     ) {
-        let frame_end = GROUP_HEADER_BYTES
+        let original_frame_end = GROUP_HEADER_BYTES
             + FRAME_HEADER_BYTES
             + u32_at(&self.bytes, GROUP_HEADER_BYTES + 4) as usize;
-        change(&mut self.bytes);
+        modify_bytes(&mut self.bytes);
         let initial_crc = initial_group_crc(seed, offset, u64_at(&self.bytes, 8));
         let body_len = u32_at(&self.bytes, GROUP_HEADER_BYTES + 4) as usize;
-        let end = (GROUP_HEADER_BYTES + FRAME_HEADER_BYTES).saturating_add(body_len);
-        let end = if end > self.bytes.len() {
-            frame_end
+        let frame_end = (GROUP_HEADER_BYTES + FRAME_HEADER_BYTES).saturating_add(body_len);
+        let frame_end = if frame_end > self.bytes.len() {
+            original_frame_end
         } else {
-            end
+            frame_end
         };
-        let tail_crc = crc32c::crc32c_append(initial_crc, &self.bytes[GROUP_HEADER_BYTES + 4..end]);
+        let tail_crc =
+            crc32c::crc32c_append(initial_crc, &self.bytes[GROUP_HEADER_BYTES + 4..frame_end]);
         self.bytes[GROUP_HEADER_BYTES..GROUP_HEADER_BYTES + 4]
             .copy_from_slice(&tail_crc.to_le_bytes());
         self.bytes[20..24].copy_from_slice(&tail_crc.to_le_bytes());
@@ -343,38 +344,38 @@ impl GroupHeader {
         offset: u64,
         frames: &mut Vec<Frame>,
     ) -> Result<(), Flaw> {
-        let group = &segment[offset as usize..];
-        let length = self.length as usize;
+        let group_bytes = &segment[offset as usize..];
+        let group_len = self.length as usize;
         let mut tail_crc = self.initial_crc;
         let mut position = self.header_len;
         for _ in 0..self.frame_count {
-            if length - position < FRAME_HEADER_BYTES {
+            if group_len - position < FRAME_HEADER_BYTES {
                 return Err(Flaw::InvalidContent(
                     "a group has fewer frames than it says",
                 ));
             }
-            if group.len() < position + FRAME_HEADER_BYTES {
+            if group_bytes.len() < position + FRAME_HEADER_BYTES {
                 return Err(Flaw::Corrupt("the file ends in a frame"));
             }
-            let body_len = u32_at(group, position + 4) as usize;
-            if body_len > length - position - FRAME_HEADER_BYTES {
+            let body_len = u32_at(group_bytes, position + 4) as usize;
+            if body_len > group_len - position - FRAME_HEADER_BYTES {
                 return Err(Flaw::Corrupt("a frame is longer than its group"));
             }
-            let end = position + FRAME_HEADER_BYTES + body_len;
-            if end > group.len() {
+            let frame_end = position + FRAME_HEADER_BYTES + body_len;
+            if frame_end > group_bytes.len() {
                 return Err(Flaw::Corrupt("the file ends in a frame"));
             }
-            tail_crc = crc32c::crc32c_append(tail_crc, &group[position + 4..end]);
-            if tail_crc != u32_at(group, position) {
+            tail_crc = crc32c::crc32c_append(tail_crc, &group_bytes[position + 4..frame_end]);
+            if tail_crc != u32_at(group_bytes, position) {
                 return Err(Flaw::Corrupt("the checksum of a frame is wrong"));
             }
             frames.push(Frame::decode(
-                &group[position..end],
+                &group_bytes[position..frame_end],
                 offset + position as u64,
             )?);
-            position = end;
+            position = frame_end;
         }
-        if position != length {
+        if position != group_len {
             return Err(Flaw::InvalidContent("a group is longer than its frames"));
         }
         if tail_crc != self.tail_crc {
@@ -421,14 +422,14 @@ impl Frame {
                 if record_count > body.len() / 4 {
                     return Err(Flaw::InvalidContent("a frame is too short for its count"));
                 }
-                let (end_offsets, records) = body.split_at(4 * record_count);
+                let (end_offsets, payload) = body.split_at(4 * record_count);
                 let end_offsets: Vec<u32> = end_offsets
                     .chunks_exact(4)
                     .map(|end| u32_at(end, 0))
                     .collect();
                 let is_ascending = end_offsets.is_sorted();
                 if !is_ascending
-                    || end_offsets.last().copied().unwrap_or(0) as usize != records.len()
+                    || end_offsets.last().copied().unwrap_or(0) as usize != payload.len()
                 {
                     return Err(Flaw::InvalidContent("records do not fill their frame"));
                 }
