@@ -51,13 +51,13 @@ mod tests {
     use crate::{Epoch, Index, contract::replicated_log::LogRole};
     use std::{panic::catch_unwind, vec::Vec};
 
-    fn view(base: u64, commit: u64, last: u64) -> LogView {
+    fn view(base_index: u64, commit_index: u64, last_index: u64) -> LogView {
         LogView {
             role: LogRole::Follower,
             epoch: Epoch::ZERO,
-            last: Index(last),
-            commit: Index(commit),
-            base: Index(base),
+            last: Index(last_index),
+            commit: Index(commit_index),
+            base: Index(base_index),
             bytes: 0,
             peers: Vec::new(),
         }

@@ -35,6 +35,7 @@ pub enum ManageError {
     /// Not executed, and a retry will not help: for example removing the last voter, promoting a
     /// non-member, or adding a member twice.
     #[error("the change is not valid for the current membership")]
+    #[doc(alias = "InvalidChange")]
     Impossible,
     /// The old leader still leads, or a third node was elected.
     #[error("the leadership transfer failed; the group keeps serving")]
@@ -45,6 +46,7 @@ pub enum ManageError {
     /// The request timed out, or leadership was lost. It may have taken effect, or still may. Check
     /// the membership before retrying.
     #[error("no response in time; the request may have taken effect, or still may")]
+    #[doc(alias = "OutcomeUnknown")]
     Unknown,
 }
 
@@ -60,7 +62,7 @@ impl ManageError {
             Answer::Refused(refusal) => refusal,
         };
         Err(match refusal {
-            Refusal::NotLeader(hint) => Self::NotLeader(hint),
+            Refusal::NotLeader(leader_hint) => Self::NotLeader(leader_hint),
             Refusal::ChangePending => Self::ChangePending,
             Refusal::TooFarBehind(node) => Self::NotCaughtUp(node),
             Refusal::Impossible => Self::Impossible,
@@ -209,20 +211,20 @@ pub trait Management: Sync {
                 let result = ManageError::decode(reply.await);
                 // A leader accepts no commands during a transfer, so let it serve for as long
                 // before the next attempt. Skip an attempt that would not finish in time.
-                let elapsed = started_at.elapsed().max(RETRY_DELAY);
+                let attempt_duration = started_at.elapsed().max(RETRY_DELAY);
                 let has_failed = result == Err(ManageError::TransferFailed);
-                if !has_failed || retries_left == 0 || 3 * elapsed > time_left() {
+                if !has_failed || retries_left == 0 || 3 * attempt_duration > time_left() {
                     return result;
                 }
                 retries_left -= 1;
-                sleep(elapsed).await;
+                sleep(attempt_duration).await;
             }
         }
     }
 }
 
 /// Retries a membership change whose outcome is [unknown](ManageError::Unknown), for example after
-/// a leader change. `attempt` receives the time left of `time_limit`, and should use a client that
+/// a leader change. `attempt_change` receives the time left of `time_limit`, and should use a client that
 /// finds the new leader.
 ///
 /// # Errors
@@ -231,17 +233,17 @@ pub trait Management: Sync {
 #[doc(alias = "retry_while_unknown")]
 pub async fn until_known<F: Future<Output = Result<Index, ManageError>>>(
     time_limit: Duration,
-    mut attempt: impl FnMut(Duration) -> F,
+    mut attempt_change: impl FnMut(Duration) -> F,
 ) -> Result<Index, ManageError> {
     let started_at = Instant::now();
     let time_left = move || time_limit.saturating_sub(started_at.elapsed());
-    match attempt(time_limit).await {
+    match attempt_change(time_limit).await {
         Err(ManageError::Unknown) => {}
         result => return result,
     }
     while RETRY_DELAY < time_left() {
         sleep(RETRY_DELAY).await;
-        match attempt(time_left()).await {
+        match attempt_change(time_left()).await {
             result @ (Ok(_) | Err(ManageError::Impossible)) => return result,
             // No other response reveals the outcome of the first attempt.
             Err(error @ ManageError::Refused(_)) if !error.is_transient() => break,
@@ -298,8 +300,9 @@ mod tests {
         use ManageError::{Impossible, NotLeader, Unknown};
         let final_result = async |results: &[Result<Index, ManageError>]| {
             let mut results = results.iter().copied();
-            let attempt = |_| core::future::ready(results.next().unwrap_or(Err(NotLeader(None))));
-            until_known(Duration::from_secs(1), attempt).await
+            let attempt_change =
+                |_| core::future::ready(results.next().unwrap_or(Err(NotLeader(None))));
+            until_known(Duration::from_secs(1), attempt_change).await
         };
         let (lost_response, success) = (Err(Unknown), Ok(Index(7)));
         assert_eq!(

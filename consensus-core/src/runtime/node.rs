@@ -52,12 +52,15 @@ pub struct NodeParts<A: Algorithm, T> {
     /// All members of its cluster, itself included.
     pub members: Members,
     /// Cluster-wide protocol options.
+    #[doc(alias = "protocol_options")]
     pub protocol: A::Options,
     /// Limits and timing of this node's driver.
     pub options: Options,
     /// The records recovered for this group, in order.
+    #[doc(alias = "recovered_records")]
     pub recovered: Vec<Recovered>,
     /// The highest LSN ever assigned for this group, even if that record was released since.
+    #[doc(alias = "durable_lsn")]
     pub durable: Lsn,
     /// The disk to which records are written.
     pub disk: Box<dyn Disk>,
@@ -106,6 +109,7 @@ impl<A> Runnable for A where
 
 /// A running node. Dropping it starts a shutdown without waiting for it.
 #[derive(Debug)]
+#[doc(alias = "RunningNode")]
 pub struct Running<A: Algorithm> {
     node: NodeId,
     handle: Handle,
@@ -115,11 +119,11 @@ pub struct Running<A: Algorithm> {
     membership_rx: watch::Receiver<Option<Arc<Group>>>,
     rosters: Option<watch::Receiver<Arc<[Roster]>>>,
     counters: Arc<Counters>,
-    stopping: Arc<AtomicBool>,
+    is_stopping: Arc<AtomicBool>,
     should_resign: Arc<AtomicBool>,
     wakeups: Arc<EventCount>,
     timeout_updater: TimeoutUpdater,
-    log_memory: LogMemoryLimit,
+    log_memory_limit: LogMemoryLimit,
     snapshot_reports: Option<SnapshotReports>,
     /// `None` once the task has been joined.
     pump_task: Option<JoinHandle<Result<(), NodeError>>>,
@@ -153,9 +157,11 @@ pub struct Context<'a> {
     /// The node is one of many in a process, which all get the same value. A service that is placed
     /// [apart](Placement::Apart) then delays the others by at most a few milliseconds, and default
     /// timeouts grow while hundreds of the nodes are awake.
+    #[doc(alias = "awake_groups")]
     pub among: Option<&'a AwakeGroups>,
     /// The protocol may quiesce after this many idle heartbeats. The transport must meet the
     /// requirements of [`Protocol::may_rest`](crate::Protocol::may_rest).
+    #[doc(alias = "quiesce_after_heartbeats")]
     pub rests_after: Option<u8>,
     /// The node's disk. A driver that readmits nodes must give it, and must filter messages with
     /// [`admit`](crate::admission::admit) and [`Running::rosters`].
@@ -201,7 +207,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
     let records = context.records.unwrap_or(&recovered_records);
     let (mut protocol, last_lsn) =
         recover::<A>(config, parts.boot, records, entry_reader.bytes_max())?;
-    let (durable_lsn, log_memory) = (
+    let (durable_lsn, log_memory_limit) = (
         parts.durable.max(last_lsn.unwrap_or_default()),
         entry_reader.memory_limit.clone(),
     );
@@ -218,9 +224,9 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
     let counters = Arc::<Counters>::default();
     counters
         .waits
-        .sources
+        .clock_and_reports
         .get_or_init(|| (clock, parts.reports.clone()));
-    let (stopping, should_resign) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
+    let (is_stopping, should_resign) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
     let (status_tx, status_rx) = watch::channel(Status::default());
     let (leader_tx, leader_rx) = watch::channel((Epoch::ZERO, None));
     let service_wakeups = match options.placement {
@@ -253,7 +259,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
     let snapshot_reports = snapshots
         .as_ref()
         .map(|snapshots| snapshots.reports.clone());
-    let runner = ServiceRunner::new(
+    let service_runner = ServiceRunner::new(
         (service, snapshots),
         membership_tx,
         Arc::clone(&calls),
@@ -261,8 +267,8 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         clock,
         &options,
     );
-    let application = match options.placement {
-        Placement::Together => ServicePlacement::Inline(Box::new(runner)),
+    let service_placement = match options.placement {
+        Placement::Together => ServicePlacement::Inline(Box::new(service_runner)),
         Placement::Apart => {
             let channel = Arc::new(ServiceChannel::new(Arc::clone(&wakeups), service_wakeups));
             let (task_channel, events_limit) = (Arc::clone(&channel), options.events_waiting);
@@ -273,12 +279,12 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
             let task = match worker_permit {
                 Some(worker_permit) => spawn(async move {
                     let _permit = worker_permit;
-                    applier::run(runner, task_channel, events_limit).await;
+                    applier::run(service_runner, task_channel, events_limit).await;
                 }),
                 None => {
                     let pool = awake_groups.map(|_| applier::Pool::current());
                     spawn(applier::run_on_blocking_threads(
-                        runner,
+                        service_runner,
                         task_channel,
                         events_limit,
                         pool,
@@ -316,14 +322,14 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         entry_reader,
         inbox: parts.inbox.clone(),
         input: InputBatch::default(),
-        application,
+        application: service_placement,
         requests: Vec::new(),
         calls,
         counters: Arc::clone(&counters),
         status_tx,
         leadership_tx: leader_tx,
         options,
-        stopping: Arc::clone(&stopping),
+        is_stopping: Arc::clone(&is_stopping),
         should_resign: Arc::clone(&should_resign),
         is_resigning: false,
         wakeups: Arc::clone(&wakeups),
@@ -355,11 +361,11 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         membership_rx,
         rosters: A::HAS_ROSTERS.then_some(rosters_rx),
         counters,
-        stopping,
+        is_stopping,
         should_resign,
         wakeups,
         timeout_updater,
-        log_memory,
+        log_memory_limit,
         snapshot_reports,
         pump_task: Some(spawn(pump)),
         outcome: Ok(()),
@@ -401,6 +407,7 @@ impl<A: Algorithm> Running<A> {
     /// Watches the group's membership. `None` until the protocol reports it, and always for
     /// contracts without membership.
     #[must_use]
+    #[doc(alias = "watch_membership")]
     pub fn group(&self) -> watch::Receiver<Option<Arc<Group>>> {
         self.membership_rx.clone()
     }
@@ -457,11 +464,12 @@ impl<A: Algorithm> Running<A> {
     /// queue of a state machine that runs [apart](Placement::Apart) has the same limit. Default:
     /// 32 MiB. There is no limit if the disk has no [reader](Disk::reader).
     pub fn set_log_memory(&self, bytes: usize) {
-        self.log_memory.set(bytes);
+        self.log_memory_limit.set(bytes);
     }
 
     /// Changes [`Options::calls_open`], the maximum number of calls open at the service. Calls that
     /// are already open continue.
+    #[doc(alias = "set_open_calls_max")]
     pub fn set_calls_open(&self, open_calls_max: usize) {
         self.handle.calls().set_open_limit(open_calls_max);
     }
@@ -503,6 +511,7 @@ impl<A: Algorithm> Running<A> {
 
     /// Waits until the node has stopped and its disk is closed, for code that does not own the
     /// node. The error describes the failure.
+    #[doc(alias = "wait_until_stopped")]
     pub fn ended(&self) -> impl Future<Output = Result<(), String>> + Send + use<A> {
         let mut exit_rx = self.exit_rx.clone();
         async move {
@@ -516,16 +525,16 @@ impl<A: Algorithm> Running<A> {
     /// Returns a closure that does the same as [`stop`](Self::stop), for code that does not own the
     /// node.
     pub fn stopper(&self) -> impl Fn() + Send + Sync + use<A> {
-        let (stopping, wakeups) = (Arc::clone(&self.stopping), Arc::clone(&self.wakeups));
+        let (is_stopping, wakeups) = (Arc::clone(&self.is_stopping), Arc::clone(&self.wakeups));
         move || {
-            stopping.store(true, SeqCst);
+            is_stopping.store(true, SeqCst);
             wakeups.notify();
         }
     }
 
     /// Starts a shutdown. Use [`wait`](Self::wait) to wait for its completion.
     pub fn stop(&self) {
-        self.stopping.store(true, SeqCst);
+        self.is_stopping.store(true, SeqCst);
         self.wakeups.notify();
     }
 }

@@ -14,7 +14,7 @@ use core::time::Duration;
 const DEFERRAL_MAX: Duration = Duration::from_millis(5);
 
 /// Room for the header of a record, which would otherwise grow its buffer several times.
-const RESERVED_BYTES: usize = 128;
+const RECORD_HEADER_RESERVE_BYTES: usize = 128;
 
 /// Receives the output that the gate lets through.
 pub(super) struct Outbound<M, T, E> {
@@ -31,11 +31,11 @@ pub(super) struct Outbound<M, T, E> {
 /// The state of the messages that have not been flushed.
 pub(super) struct FlushState<M> {
     /// Whether the transport holds messages that cannot wait.
-    has_urgent: bool,
+    has_urgent_messages: bool,
     /// Messages that can wait. They are withheld from the transport: if groups share its queues,
     /// any group's next message would flush them and wake a replica needlessly.
-    deferred: Vec<(NodeId, M)>,
-    /// When the messages in `deferred` must be sent.
+    deferred_messages: Vec<(NodeId, M)>,
+    /// When the messages in `deferred_messages` must be sent.
     deadline: Option<Time>,
     /// See [`Algorithm::supersedes`](crate::Algorithm::supersedes).
     supersedes: fn(&M, &M) -> bool,
@@ -44,8 +44,8 @@ pub(super) struct FlushState<M> {
 impl<M> FlushState<M> {
     pub(super) const fn new(supersedes: fn(&M, &M) -> bool) -> Self {
         Self {
-            has_urgent: false,
-            deferred: Vec::new(),
+            has_urgent_messages: false,
+            deferred_messages: Vec::new(),
             deadline: None,
             supersedes,
         }
@@ -55,7 +55,7 @@ impl<M> FlushState<M> {
 impl<M, T: Transport<M>, E> Outbound<M, T, E> {
     /// Whether the next [`flush`](Self::flush) sends anything.
     pub(super) fn needs_flush(&self, now: Time) -> bool {
-        self.flush_state.has_urgent
+        self.flush_state.has_urgent_messages
             || self
                 .flush_deadline()
                 .is_some_and(|deadline| deadline <= now)
@@ -70,13 +70,18 @@ impl<M, T: Transport<M>, E> Outbound<M, T, E> {
     /// next urgent one, or when their delay expires.
     pub(super) fn flush(&mut self, now: Time) {
         if self.needs_flush(now) {
-            self.sent_count += self.flush_state.deferred.len() as u64;
-            for (to, message) in self.flush_state.deferred.drain(..) {
+            self.sent_count += self.flush_state.deferred_messages.len() as u64;
+            for (to, message) in self.flush_state.deferred_messages.drain(..) {
                 self.transport.send(to, message);
             }
             self.transport.flush();
-            (self.flush_state.has_urgent, self.flush_state.deadline) = (false, None);
-        } else if !self.flush_state.deferred.is_empty() && self.flush_state.deadline.is_none() {
+            (
+                self.flush_state.has_urgent_messages,
+                self.flush_state.deadline,
+            ) = (false, None);
+        } else if !self.flush_state.deferred_messages.is_empty()
+            && self.flush_state.deadline.is_none()
+        {
             self.flush_state.deadline = Some(now + DEFERRAL_MAX);
         }
     }
@@ -85,7 +90,7 @@ impl<M, T: Transport<M>, E> Outbound<M, T, E> {
     fn send_deferred(&mut self, to: NodeId, urgent_message: &M) {
         for (_, message) in self
             .flush_state
-            .deferred
+            .deferred_messages
             .extract_if(.., |(node, _)| *node == to)
         {
             if !(self.flush_state.supersedes)(urgent_message, &message) {
@@ -103,10 +108,10 @@ impl<M: Wire, E, T: Transport<M>> Outlet<M, E> for Outbound<M, T, E> {
             return self.loopback.push(message);
         }
         if message.can_wait() {
-            return self.flush_state.deferred.push((to, message));
+            return self.flush_state.deferred_messages.push((to, message));
         }
-        self.flush_state.has_urgent = true;
-        if !self.flush_state.deferred.is_empty() {
+        self.flush_state.has_urgent_messages = true;
+        if !self.flush_state.deferred_messages.is_empty() {
             self.send_deferred(to, &message);
         }
         self.sent_count += 1;
@@ -117,8 +122,8 @@ impl<M: Wire, E, T: Transport<M>> Outlet<M, E> for Outbound<M, T, E> {
         self.events.push(event);
     }
     #[inline]
-    fn release(&mut self, before: Lsn) {
-        self.release_before = self.release_before.max(Some(before));
+    fn release(&mut self, before_lsn: Lsn) {
+        self.release_before = self.release_before.max(Some(before_lsn));
     }
 }
 
@@ -136,7 +141,7 @@ impl RecordWriter {
     /// An empty batch that starts with record `first_lsn`.
     pub(super) fn begin_append(&mut self, first_lsn: Lsn) -> Append {
         let mut append = Append::in_buffer(self.reports.group(), first_lsn, self.disk.buffer());
-        append.bytes.reserve(RESERVED_BYTES);
+        append.bytes.reserve(RECORD_HEADER_RESERVE_BYTES);
         append
     }
 

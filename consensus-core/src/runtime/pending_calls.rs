@@ -10,19 +10,19 @@ use tokio::time::Instant;
 /// generation in its high half, so a stale ID does not match a later call in the same slot.
 #[derive(Debug, Default)]
 pub(super) struct PendingCalls {
-    entries: Vec<Entry>,
-    free_slots: Vec<u32>,
+    slots: Vec<CallSlot>,
+    free_indexes: Vec<u32>,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct CallSlot {
     generation: u32,
     accepted_at: Option<Instant>,
-    state: State,
+    state: SlotState,
 }
 
 #[derive(Debug)]
-enum State {
+enum SlotState {
     /// The slot is unused.
     Free,
     /// There is no response yet. Holds the caller's waker once it has polled.
@@ -44,20 +44,20 @@ pub(super) struct CompletedCall {
 impl PendingCalls {
     /// Registers a call. `accepted_at` is the current time if the call is timed.
     pub(super) fn register(&mut self, accepted_at: Option<Instant>) -> CallId {
-        let state = State::Waiting(None);
-        let index = match self.free_slots.pop() {
+        let state = SlotState::Waiting(None);
+        let index = match self.free_indexes.pop() {
             Some(index) => {
-                let entry = &mut self.entries[index as usize];
+                let slot = &mut self.slots[index as usize];
                 assert!(
-                    matches!(entry.state, State::Free),
+                    matches!(slot.state, SlotState::Free),
                     "a slot on the free list holds no call"
                 );
-                (entry.accepted_at, entry.state) = (accepted_at, state);
+                (slot.accepted_at, slot.state) = (accepted_at, state);
                 index
             }
             None => {
-                let index = u32::try_from(self.entries.len()).expect("open calls are bounded");
-                self.entries.push(Entry {
+                let index = u32::try_from(self.slots.len()).expect("open calls are bounded");
+                self.slots.push(CallSlot {
                     generation: 1,
                     accepted_at,
                     state,
@@ -65,29 +65,29 @@ impl PendingCalls {
                 index
             }
         };
-        CallId(u64::from(self.entries[index as usize].generation) << 32 | u64::from(index))
+        CallId(u64::from(self.slots[index as usize].generation) << 32 | u64::from(index))
     }
 
-    fn entry(&mut self, id: CallId) -> Option<&mut Entry> {
-        let entry = self.entries.get_mut(slot_index(id) as usize)?;
-        (u64::from(entry.generation) == id.0 >> 32).then_some(entry)
+    fn slot(&mut self, id: CallId) -> Option<&mut CallSlot> {
+        let slot = self.slots.get_mut(slot_index(id) as usize)?;
+        (u64::from(slot.generation) == id.0 >> 32).then_some(slot)
     }
 
-    fn free_slot(&mut self, id: CallId) -> Option<State> {
-        let entry = self.entry(id)?;
+    fn free_slot(&mut self, id: CallId) -> Option<SlotState> {
+        let slot = self.slot(id)?;
         // Invalidate the ID, so that a late response cannot reach the slot's next call.
-        entry.generation = entry.generation.wrapping_add(1).max(1);
-        let state = core::mem::replace(&mut entry.state, State::Free);
-        self.free_slots.push(slot_index(id));
+        slot.generation = slot.generation.wrapping_add(1).max(1);
+        let state = core::mem::replace(&mut slot.state, SlotState::Free);
+        self.free_indexes.push(slot_index(id));
         Some(state)
     }
 
     /// For the caller: takes the response, or registers `waker` to be woken when it arrives.
     pub(super) fn poll(&mut self, id: CallId, waker: &Waker) -> Option<Answer> {
-        if let Some(Entry {
-            state: State::Waiting(waker_slot),
+        if let Some(CallSlot {
+            state: SlotState::Waiting(waker_slot),
             ..
-        }) = self.entry(id)
+        }) = self.slot(id)
         {
             match waker_slot {
                 Some(registered_waker) => registered_waker.clone_from(waker),
@@ -96,16 +96,16 @@ impl PendingCalls {
             return None;
         }
         match self.free_slot(id) {
-            Some(State::Completed(response)) => Some(response),
+            Some(SlotState::Completed(response)) => Some(response),
             _ => None,
         }
     }
 
     /// For a caller that stops waiting. Returns whether the service must be notified.
     pub(super) fn abandon(&mut self, id: CallId) -> bool {
-        match self.entry(id) {
-            Some(entry) if matches!(entry.state, State::Waiting(_)) => {
-                entry.state = State::Abandoned;
+        match self.slot(id) {
+            Some(slot) if matches!(slot.state, SlotState::Waiting(_)) => {
+                slot.state = SlotState::Abandoned;
                 true
             }
             Some(_) => {
@@ -119,24 +119,24 @@ impl PendingCalls {
     /// For the service: stores the response. Returns `None` if the call has already completed.
     #[inline]
     pub(super) fn complete(&mut self, id: CallId, response: Answer) -> Option<CompletedCall> {
-        let entry = self.entry(id)?;
-        match &mut entry.state {
-            State::Waiting(waker) => {
+        let slot = self.slot(id)?;
+        match &mut slot.state {
+            SlotState::Waiting(waker) => {
                 let completion = CompletedCall {
                     waker: waker.take(),
-                    accepted_at: entry.accepted_at,
+                    accepted_at: slot.accepted_at,
                 };
-                entry.state = State::Completed(response);
+                slot.state = SlotState::Completed(response);
                 Some(completion)
             }
-            State::Abandoned => {
+            SlotState::Abandoned => {
                 self.free_slot(id);
                 Some(CompletedCall {
                     waker: None,
                     accepted_at: None,
                 })
             }
-            State::Completed(_) | State::Free => None,
+            SlotState::Completed(_) | SlotState::Free => None,
         }
     }
 
@@ -144,8 +144,8 @@ impl PendingCalls {
     /// call has already completed.
     pub(super) fn release(&mut self, id: CallId) -> bool {
         let is_abandoned =
-            |entry: &mut Entry| matches!(entry.state, State::Abandoned).then_some(());
-        let is_open = self.entry(id).and_then(is_abandoned).is_some();
+            |slot: &mut CallSlot| matches!(slot.state, SlotState::Abandoned).then_some(());
+        let is_open = self.slot(id).and_then(is_abandoned).is_some();
         if is_open {
             self.free_slot(id);
         }
@@ -154,10 +154,11 @@ impl PendingCalls {
 
     /// The calls that are neither completed nor abandoned.
     pub(super) fn waiting_calls(&self) -> Vec<CallId> {
-        let is_waiting = |(_, entry): &(usize, &Entry)| matches!(entry.state, State::Waiting(_));
-        let entries = self.entries.iter().enumerate().filter(is_waiting);
-        entries
-            .map(|(index, entry)| CallId(u64::from(entry.generation) << 32 | index as u64))
+        let is_waiting =
+            |(_, slot): &(usize, &CallSlot)| matches!(slot.state, SlotState::Waiting(_));
+        let slots = self.slots.iter().enumerate().filter(is_waiting);
+        slots
+            .map(|(index, slot)| CallId(u64::from(slot.generation) << 32 | index as u64))
             .collect()
     }
 }
@@ -206,6 +207,6 @@ mod tests {
             !pending_calls.abandon(late_call),
             "the service has done with it"
         );
-        assert_eq!(pending_calls.free_slots.len(), pending_calls.entries.len());
+        assert_eq!(pending_calls.free_indexes.len(), pending_calls.slots.len());
     }
 }

@@ -78,7 +78,7 @@ pub(super) struct Pump<A: Algorithm, T> {
     /// The version of the rosters that were published last.
     pub(super) rosters_version: u64,
     pub(super) options: Options,
-    pub(super) stopping: Arc<AtomicBool>,
+    pub(super) is_stopping: Arc<AtomicBool>,
     /// Whether the node should transfer leadership before it stops. Set for a shutdown that the
     /// node's owner waits for, and cleared when the protocol is asked to resign.
     pub(super) should_resign: Arc<AtomicBool>,
@@ -156,7 +156,7 @@ fn shut_down(
             }
         }
         let RecordWriter { disk, reports, .. } = record_writer;
-        let is_closed = match disk.keeps() {
+        let is_disk_closed = match disk.keeps() {
             // Dropping the disk writes, syncs and seals the log, which blocks.
             true => close_aside(disk).await,
             false => {
@@ -165,7 +165,7 @@ fn shut_down(
             }
         };
         result?;
-        if !is_closed {
+        if !is_disk_closed {
             return Err(NodeError::Panicked { task: "disk" });
         }
         if is_service_hung {
@@ -346,7 +346,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let readable_lanes = self.readable_lanes();
         self.inbox.take(&mut self.input, readable_lanes);
         let takes_calls = self.takes_calls(readable_lanes);
-        let has_requests = match &mut self.application {
+        let has_new_calls = match &mut self.application {
             ServicePlacement::Inline(runner) => {
                 if let Some(error) = runner.take_failure() {
                     return Err(error);
@@ -375,7 +375,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             && self.input.unreachable.is_empty()
             && self.outbound.loopback.is_empty()
             && (self.requests.is_empty() || self.holds_requests())
-            && !has_requests
+            && !has_new_calls
             && !did_read_back
             && !is_due(self.timers.next())
             && !is_due(self.next_wake())
@@ -412,8 +412,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// other request, such as a read, releases the proposals before it.
     fn holds_requests(&self) -> bool {
         self.protocol.has_batch_in_flight() && {
-            let bytes: Option<usize> = self.requests.iter().map(A::proposed_bytes).sum();
-            bytes.is_some_and(|bytes| bytes < HELD_PROPOSAL_BYTES_MAX)
+            let proposed_bytes: Option<usize> = self.requests.iter().map(A::proposed_bytes).sum();
+            proposed_bytes.is_some_and(|proposed_bytes| proposed_bytes < HELD_PROPOSAL_BYTES_MAX)
         }
     }
 
@@ -441,7 +441,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// Whether a shutdown can complete: no call is pending or the drain timeout has expired, and
     /// any leadership transfer has finished or timed out.
     fn is_drained(&mut self, now: Time, shutdown_deadline: &mut Option<Time>) -> bool {
-        if !self.stopping.load(SeqCst) {
+        if !self.is_stopping.load(SeqCst) {
             return false;
         }
         let deadline = *shutdown_deadline.get_or_insert_with(|| {
@@ -450,15 +450,15 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             now + self.options.drain + 2 * self.timeout_scaler.round_trip()
         });
         if self.is_resigning {
-            let is_other = |leader| leader != self.outbound.node;
+            let is_other_node = |leader| leader != self.outbound.node;
             // `housekeeping.leader` is the leader that was last published.
-            return now >= deadline || self.housekeeping.leader.is_some_and(is_other);
+            return now >= deadline || self.housekeeping.leader.is_some_and(is_other_node);
         }
-        let open_calls = match &self.application {
+        let open_call_count = match &self.application {
             ServicePlacement::Inline(runner) => runner.open_calls(),
             ServicePlacement::OwnTask(channel, _) => channel.open_calls.load(SeqCst),
         };
-        let is_drained = now >= deadline || (open_calls == 0 && self.requests.is_empty());
+        let is_drained = now >= deadline || (open_call_count == 0 && self.requests.is_empty());
         if is_drained && self.should_resign.swap(false, SeqCst) && self.protocol.resign() {
             self.is_resigning = true;
             *shutdown_deadline = Some(now + hand_over_within(self.timeout_scaler.round_trip()));
@@ -493,12 +493,15 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 self.protocol
                     .handle(now, Input::Request(request), &mut self.effects);
                 // Raft ignores the snapshot of a deposed leader, and a Multi-Paxos leader ignores all.
-                if let Some((id, index)) = received_snapshot
-                    && self.protocol.snapshot() != Some(id)
-                    && self.protocol.view().is_some_and(|log| log.commit < index)
+                if let Some((snapshot_id, snapshot_index)) = received_snapshot
+                    && self.protocol.snapshot() != Some(snapshot_id)
+                    && self
+                        .protocol
+                        .view()
+                        .is_some_and(|log_view| log_view.commit < snapshot_index)
                     && let Some(snapshot_store) = &self.snapshot_store
                 {
-                    snapshot_store.mark_ignored(id);
+                    snapshot_store.mark_ignored(snapshot_id);
                 }
             }
         }
@@ -525,10 +528,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         self.gate
             .open(durable_lsn, &mut self.effects, &mut self.outbound);
         let mut deferred_reports = self.record_writer.reports.deferred_reports();
-        let in_flight = &mut self.record_writer.in_flight;
+        let writes_in_flight = &mut self.record_writer.in_flight;
         let mut last_sync = None;
         while let Some((last_lsn, submitted_at)) =
-            in_flight.pop_front_if(|(last_lsn, _)| *last_lsn <= durable_lsn)
+            writes_in_flight.pop_front_if(|(last_lsn, _)| *last_lsn <= durable_lsn)
         {
             let report = deferred_reports
                 .iter()

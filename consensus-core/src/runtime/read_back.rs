@@ -15,7 +15,7 @@ use alloc::{format, string::ToString, sync::Arc};
 use core::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// With a lower limit, a log would need nearly one placeholder per run.
-const LOG_MEMORY_MIN: usize = 1 << 20;
+const LOG_MEMORY_BYTES_MIN: usize = 1 << 20;
 
 /// The memory limit of a node's log, shared by its handle and its pump.
 #[derive(Clone, Debug)]
@@ -23,7 +23,7 @@ pub(super) struct LogMemoryLimit(Arc<AtomicUsize>);
 
 impl LogMemoryLimit {
     pub(super) fn set(&self, bytes: usize) {
-        self.0.store(bytes.max(LOG_MEMORY_MIN), Relaxed);
+        self.0.store(bytes.max(LOG_MEMORY_BYTES_MIN), Relaxed);
     }
 }
 
@@ -141,8 +141,8 @@ impl<A: Algorithm, T> Pump<A, T> {
             .take_while(|record| record.lsn <= last_lsn)
         {
             self.entry_reader.bytes_read += record.bytes.len() as u64;
-            if let Some(run) = A::entries_of(log_number, &decode::<A>(record)?) {
-                read.add(run);
+            if let Some(entries) = A::entries_of(log_number, &decode::<A>(record)?) {
+                read.add(entries);
             }
         }
         if let Some(next_lsn) = next_lsn.filter(|next_lsn| *next_lsn <= last_lsn) {
@@ -150,7 +150,7 @@ impl<A: Algorithm, T> Pump<A, T> {
         } else if let Some((_, eviction)) = self
             .protocol
             .evictions()
-            .find(|(log_id, _)| *log_id == log_number)
+            .find(|(other_log_number, _)| *other_log_number == log_number)
         {
             eviction
                 .load(&read)

@@ -156,7 +156,7 @@ impl Readiness {
         }
     }
 
-    fn take(&mut self, token: Token) -> Option<Vec<CommitIndexRequest>> {
+    fn take_waiters(&mut self, token: Token) -> Option<Vec<CommitIndexRequest>> {
         let position = self
             .reads_in_flight
             .iter()
@@ -170,7 +170,7 @@ impl Readiness {
         if self.reads_in_flight.is_empty() {
             return false;
         }
-        let Some(waiters) = self.take(token) else {
+        let Some(waiters) = self.take_waiters(token) else {
             return false;
         };
         self.leader_hint = None;
@@ -181,15 +181,15 @@ impl Readiness {
     /// Handles a rejected request of `node`. Returns whether it was a readiness read.
     pub(super) fn on_rejected(
         &mut self,
-        (now, node): (Time, NodeId),
+        (now, local_node): (Time, NodeId),
         (token, reason): (Token, &Reason),
         index_requests: &CommitIndexRequests,
     ) -> bool {
-        let Some(waiters) = self.take(token) else {
+        let Some(waiters) = self.take_waiters(token) else {
             return false;
         };
         let redirect_target = match reason {
-            Reason::NotLeader { hint } => hint.filter(|leader| *leader != node),
+            Reason::NotLeader { hint } => hint.filter(|leader| *leader != local_node),
             // The protocol does not support reads.
             Reason::Impossible => {
                 respond(waiters, CommitIndex::LeaderOnly);
@@ -224,7 +224,7 @@ mod tests {
 
     const LOCAL_NODE: NodeId = NodeId(1);
 
-    const fn at(ms: u64) -> Time {
+    const fn time_at_ms(ms: u64) -> Time {
         Time::from_nanos(ms * 1_000_000)
     }
 
@@ -261,7 +261,7 @@ mod tests {
             (Readiness::default(), CommitIndexRequests::default());
         let (request, mut response) = oneshot::channel();
         index_requests.enqueue([request]);
-        let mut now = at(1);
+        let mut now = time_at_ms(1);
         for hint in [Some(NodeId(2)), None, Some(LOCAL_NODE), Some(NodeId(3))] {
             let token = expect_read(&mut readiness, &index_requests, now);
             let reason = Reason::NotLeader { hint };
@@ -291,7 +291,7 @@ mod tests {
         let (request, mut response) = oneshot::channel();
         index_requests.enqueue([request]);
         let hint = Some(NodeId(2));
-        for now in [at(1), at(1) + RETRY_DELAY] {
+        for now in [time_at_ms(1), time_at_ms(1) + RETRY_DELAY] {
             let token = expect_read(&mut readiness, &index_requests, now);
             let reason = Reason::NotLeader { hint };
             assert!(readiness.on_rejected((now, LOCAL_NODE), (token, &reason), &index_requests));
@@ -305,9 +305,9 @@ mod tests {
             (Readiness::default(), CommitIndexRequests::default());
         let (request, mut response) = oneshot::channel();
         index_requests.enqueue([request]);
-        let token = expect_read(&mut readiness, &index_requests, at(1));
+        let token = expect_read(&mut readiness, &index_requests, time_at_ms(1));
         assert!(readiness.on_rejected(
-            (at(1), LOCAL_NODE),
+            (time_at_ms(1), LOCAL_NODE),
             (token, &Reason::Impossible),
             &index_requests
         ));
@@ -319,10 +319,14 @@ mod tests {
 
         let (request, abandoned_response) = oneshot::channel();
         index_requests.enqueue([request]);
-        let token = expect_read(&mut readiness, &index_requests, at(2));
+        let token = expect_read(&mut readiness, &index_requests, time_at_ms(2));
         drop(abandoned_response);
         let reason = Reason::NotLeader { hint: None };
-        assert!(readiness.on_rejected((at(2), LOCAL_NODE), (token, &reason), &index_requests));
+        assert!(readiness.on_rejected(
+            (time_at_ms(2), LOCAL_NODE),
+            (token, &reason),
+            &index_requests
+        ));
         assert_eq!(readiness.next_wake(&index_requests), None);
     }
 
@@ -330,10 +334,16 @@ mod tests {
     fn a_leader_without_an_entry_in_its_epoch_appends_a_single_noop() {
         let (mut readiness, index_requests) =
             (Readiness::default(), CommitIndexRequests::default());
-        readiness.on_leader_change(at(1), true);
-        assert_eq!(issued_requests(&mut readiness, &index_requests, at(2)), []);
-        let requests =
-            issued_requests(&mut readiness, &index_requests, at(1) + EMPTY_COMMAND_DELAY);
+        readiness.on_leader_change(time_at_ms(1), true);
+        assert_eq!(
+            issued_requests(&mut readiness, &index_requests, time_at_ms(2)),
+            []
+        );
+        let requests = issued_requests(
+            &mut readiness,
+            &index_requests,
+            time_at_ms(1) + EMPTY_COMMAND_DELAY,
+        );
         let expected_request = Request::Propose {
             token: None,
             commands: Commands::one(&[]),

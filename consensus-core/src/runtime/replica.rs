@@ -40,6 +40,7 @@ pub struct Leadership {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Progress {
     /// The last entry applied to the state.
+    #[doc(alias = "applied_index")]
     pub applied: Index,
     /// That entry's epoch.
     pub epoch: Epoch,
@@ -91,6 +92,7 @@ impl fmt::Debug for ReplicaWatch {
 /// A lossless, ordered stream of leadership changes that starts with the current leadership. An
 /// unread stream buffers one small value per election.
 #[derive(Debug)]
+#[doc(alias = "LeadershipStream")]
 pub struct Leaderships(mpsc::UnboundedReceiver<Leadership>);
 
 impl Leaderships {
@@ -292,13 +294,13 @@ where
                     self.publish_progress();
                 }
             }
-            Event::Committed(run) => {
-                let (applied_index, epoch) = (run.last(), run.epoch());
+            Event::Committed(entries) => {
+                let (applied_index, epoch) = (entries.last(), entries.epoch());
                 if self.progress.applied == Index::ZERO {
                     self.service
                         .set_sessions_max(self.sessions_max.load(SeqCst));
                 }
-                self.service.event(now, Event::Committed(run), out);
+                self.service.event(now, Event::Committed(entries), out);
                 (self.progress.applied, self.progress.epoch) = (applied_index, epoch);
                 self.publish_progress();
             }

@@ -27,12 +27,12 @@ use tokio::{sync::Notify, time::Instant};
 #[derive(Clone, Debug)]
 pub struct Reports {
     group: GroupId,
-    shared: Arc<Shared>,
+    shared: Arc<ReportState>,
     budget: Arc<SpaceBudget>,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct ReportState {
     durable_lsn: AtomicU64,
     sync_count: AtomicU64,
     is_full: AtomicBool,
@@ -183,9 +183,9 @@ impl Reports {
         }
     }
 
-    /// Blocks the thread until all records up to `last` are durable, or the disk has failed or is
+    /// Blocks the thread until all records up to `last_lsn` are durable, or the disk has failed or is
     /// full.
-    pub(super) fn wait_until_written(&self, last: Lsn) {
+    pub(super) fn wait_until_written(&self, last_lsn: Lsn) {
         let shared = &self.shared;
         if let Some(process) = crate::platform::simulated() {
             return process.flush_workers();
@@ -193,7 +193,7 @@ impl Reports {
         shared.has_blocked_waiter.store(true, SeqCst);
         let mut guard = lock(&shared.waiter_lock);
         let is_stuck = || shared.has_failed.load(SeqCst) || shared.is_full.load(SeqCst);
-        while self.durable() < last && !is_stuck() {
+        while self.durable() < last_lsn && !is_stuck() {
             let wait_result = shared.progress_condvar.wait(guard);
             guard = wait_result.unwrap_or_else(PoisonError::into_inner);
         }

@@ -60,17 +60,17 @@ impl<S> Shared<S> {
     }
 
     /// Reads this node's state between two commands. The node applies no commands meanwhile, so
-    /// keep `read` short. A nested call from `read` may deadlock.
+    /// keep `read_fn` short. A nested call from `read_fn` may deadlock.
     ///
     /// # Panics
     /// If the state machine panicked in a command or snapshot, or rejected a snapshot. Its node has
     /// then stopped, and the state may be inconsistent.
-    pub fn read_stale<T>(&self, read: impl FnOnce(&S) -> T) -> T {
+    pub fn read_stale<T>(&self, read_fn: impl FnOnce(&S) -> T) -> T {
         let state = self.state.read().ok();
         let Some(state) = state.filter(|_| !self.is_half_restored.load(Relaxed)) else {
             panic!("its node has stopped, and the state may be partly updated");
         };
-        read(&state)
+        read_fn(&state)
     }
 
     // Ignores poisoning, because the node stops when its state machine panics.
@@ -143,8 +143,8 @@ impl<S: StateMachine> StateMachine for Shared<S> {
         self.state().is_read(body)
     }
 
-    fn read(&self, applied: Index, query: &[u8]) -> Bytes {
-        self.state().read(applied, query)
+    fn read(&self, applied_index: Index, query: &[u8]) -> Bytes {
+        self.state().read(applied_index, query)
     }
 
     fn exceeds_limits(&self, body: &[u8]) -> bool {

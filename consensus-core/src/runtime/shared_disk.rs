@@ -30,7 +30,7 @@ pub struct SharedReports(Arc<GroupRegistry>);
 #[derive(Debug, Default)]
 struct GroupRegistry {
     reports: RwLock<BTreeMap<GroupId, Reports>>,
-    state: Mutex<DiskHealth>,
+    health: Mutex<DiskHealth>,
     budget: Arc<SpaceBudget>,
     /// The last record of each replica that stopped on a full disk before that record was written.
     unwritten_lsns: Mutex<BTreeMap<GroupId, Lsn>>,
@@ -52,17 +52,17 @@ impl SharedReports {
     fn register(&self, group: GroupId) -> Reports {
         let reports = Reports::with_budget(group, Arc::clone(&self.0.budget));
         // Hold the lock, so that the new group misses no concurrent report.
-        let health = lock(&self.0.state);
+        let health = lock(&self.0.health);
         if let Some(failure) = &health.failure {
             reports.fail(failure.clone());
         }
         reports.set_full(health.is_full);
-        let mut groups = self
+        let mut reports_by_group = self
             .0
             .reports
             .write()
             .unwrap_or_else(PoisonError::into_inner);
-        let previous_reports = groups.insert(group, reports.clone());
+        let previous_reports = reports_by_group.insert(group, reports.clone());
         assert!(
             previous_reports.is_none(),
             "one replica of group {group} at a time"
@@ -71,21 +71,21 @@ impl SharedReports {
     }
 
     fn unregister(&self, group: GroupId) {
-        let mut groups = self
+        let mut reports_by_group = self
             .0
             .reports
             .write()
             .unwrap_or_else(PoisonError::into_inner);
-        groups.remove(&group);
+        reports_by_group.remove(&group);
         self.0.budget.withdraw_claim(group);
     }
 }
 
 impl GroupRegistry {
     fn for_each_group(&self, notify: impl Fn(&Reports)) {
-        let groups = self.reports.read();
-        let groups = groups.unwrap_or_else(PoisonError::into_inner);
-        groups.values().for_each(notify);
+        let reports_by_group = self.reports.read();
+        let reports_by_group = reports_by_group.unwrap_or_else(PoisonError::into_inner);
+        reports_by_group.values().for_each(notify);
     }
 }
 
@@ -93,9 +93,9 @@ struct SharedCompletion(Arc<GroupRegistry>);
 
 impl Completion for SharedCompletion {
     fn durable(&self, group: GroupId, lsn: Lsn) {
-        let groups = self.0.reports.read();
-        let groups = groups.unwrap_or_else(PoisonError::into_inner);
-        if let Some(reports) = groups.get(&group) {
+        let reports_by_group = self.0.reports.read();
+        let reports_by_group = reports_by_group.unwrap_or_else(PoisonError::into_inner);
+        if let Some(reports) = reports_by_group.get(&group) {
             reports.report_durable(lsn);
         }
         // After publishing the progress: a handle that is being dropped has either seen it or left
@@ -110,14 +110,14 @@ impl Completion for SharedCompletion {
     }
 
     fn failed(&self, failure: DiskFailure) {
-        let mut health = lock(&self.0.state);
+        let mut health = lock(&self.0.health);
         health.failure.get_or_insert_with(|| failure.clone());
         self.0
             .for_each_group(|reports| reports.fail(failure.clone()));
     }
 
     fn full(&self, is_full: bool) {
-        let mut health = lock(&self.0.state);
+        let mut health = lock(&self.0.health);
         let was_full = core::mem::replace(&mut health.is_full, is_full);
         self.0.for_each_group(|reports| {
             reports.set_full(is_full);
@@ -189,9 +189,10 @@ impl SharedDisk {
     /// # Panics
     /// While another handle of the group is in use.
     #[must_use]
+    #[doc(alias = "open_group")]
     pub fn group(&self, group: GroupId) -> (Box<dyn Disk>, Reports) {
         let reports = self.reports.register(group);
-        let handle = GroupDisk {
+        let group_disk = GroupDisk {
             group,
             inner: Some(Arc::clone(&self.inner)),
             reports: reports.clone(),
@@ -199,11 +200,12 @@ impl SharedDisk {
             backlog: RefCell::default(),
             last_lsn: Lsn::ZERO,
         };
-        (Box::new(handle), reports)
+        (Box::new(group_disk), reports)
     }
 
     /// The last LSN that a stopped replica of `group` submitted since the disk was opened, if any.
     #[must_use]
+    #[doc(alias = "last_lsn")]
     pub fn last(&self, group: GroupId) -> Option<Lsn> {
         lock(&self.inner.last_lsns).get(&group).copied()
     }
@@ -215,14 +217,15 @@ impl SharedDisk {
         !lock(&self.reports.0.unwritten_lsns).contains_key(&group)
     }
 
-    /// Releases the records of `group` before `before`. For a group without a running replica.
-    pub fn release(&self, group: GroupId, before: Lsn) {
-        lock(&self.inner.disk).release(group, before);
+    /// Releases the records of `group` before `before_lsn`. For a group without a running replica.
+    pub fn release(&self, group: GroupId, before_lsn: Lsn) {
+        lock(&self.inner.disk).release(group, before_lsn);
     }
 
     /// Whether records of `group` keep the log too long. [`reclaim`](Self::reclaim) asks a running
     /// replica to release them. For a group without one, call [`write_anew`](Self::write_anew).
     #[must_use]
+    #[doc(alias = "is_pinned_by")]
     pub fn is_held_by(&self, group: GroupId) -> bool {
         lock(&self.inner.disk).reclaim(group).is_some()
     }
@@ -246,12 +249,13 @@ impl SharedDisk {
         append.forced = true;
         let last_lsn = append.last();
         // Dropping the handle waits.
-        let (mut handle, _) = self.group(group);
-        handle.write_anew(append).then_some(last_lsn)
+        let (mut group_disk, _) = self.group(group);
+        group_disk.write_anew(append).then_some(last_lsn)
     }
 
     /// The approximate size of the whole log in bytes, if known.
     #[must_use]
+    #[doc(alias = "size_bytes")]
     pub fn length(&self) -> Option<u64> {
         lock(&self.inner.disk).length()
     }
@@ -259,10 +263,12 @@ impl SharedDisk {
     /// Asks every group that keeps the log too long to rewrite the records that it still needs.
     /// Call this periodically, because an idle replica does not check by itself.
     pub fn reclaim(&self) {
-        let groups = self.reports.0.reports.read();
-        let groups = groups.unwrap_or_else(PoisonError::into_inner).clone();
+        let reports_by_group = self.reports.0.reports.read();
+        let reports_by_group = reports_by_group
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
         let lacks_space = self.reports.0.budget.is_paused();
-        for (group, reports) in groups {
+        for (group, reports) in reports_by_group {
             if lacks_space || lock(&self.inner.disk).reclaim(group).is_some() {
                 reports.request_reclaim();
             }
@@ -278,11 +284,12 @@ impl SharedDisk {
     /// Whether the disk is full, so that all groups wait for space.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.reports.0.budget.is_exhausted() || lock(&self.reports.0.state).is_full
+        self.reports.0.budget.is_exhausted() || lock(&self.reports.0.health).is_full
     }
 
     /// The number of syncs, if the disk counts them.
     #[must_use]
+    #[doc(alias = "sync_count")]
     pub fn syncs(&self) -> Option<u64> {
         lock(&self.inner.disk).syncs()
     }
@@ -372,8 +379,8 @@ impl Disk for GroupDisk {
         is_accepted
     }
 
-    fn release(&mut self, group: GroupId, before: Lsn) {
-        lock(&self.inner().disk).release(group, before);
+    fn release(&mut self, group: GroupId, before_lsn: Lsn) {
+        lock(&self.inner().disk).release(group, before_lsn);
     }
 
     fn backlog(&self) -> usize {
@@ -410,8 +417,11 @@ impl Disk for GroupDisk {
     }
 
     fn is_shared(&self) -> bool {
-        let groups = self.shared_reports.0.reports.read();
-        groups.unwrap_or_else(PoisonError::into_inner).len() > 1
+        let reports_by_group = self.shared_reports.0.reports.read();
+        reports_by_group
+            .unwrap_or_else(PoisonError::into_inner)
+            .len()
+            > 1
     }
 
     fn length(&self) -> Option<u64> {
@@ -429,8 +439,8 @@ impl Disk for GroupDisk {
 
 impl Drop for GroupDisk {
     fn drop(&mut self) {
-        let is_shared = self.inner.as_ref().map(Arc::strong_count) > Some(1);
-        if is_shared {
+        let has_other_owners = self.inner.as_ref().map(Arc::strong_count) > Some(1);
+        if has_other_owners {
             self.reports.wait_until_written(self.last_lsn);
         }
         let remaining_bytes = self.backlog.get_mut().bytes;
@@ -438,7 +448,7 @@ impl Drop for GroupDisk {
         if self.last_lsn > Lsn::ZERO {
             lock(&self.inner().last_lsns).insert(self.group, self.last_lsn);
         }
-        if is_shared && self.last_lsn > Lsn::ZERO {
+        if has_other_owners && self.last_lsn > Lsn::ZERO {
             let mut unwritten_lsns = lock(&self.shared_reports.0.unwritten_lsns);
             match self.reports.durable() < self.last_lsn {
                 true => unwritten_lsns.insert(self.group, self.last_lsn),

@@ -22,6 +22,7 @@ pub trait SnapshotKeeper: Send + Sync + 'static {
     /// Writes a snapshot to durable storage in the background, and reports [`SnapshotReport::Kept`]
     /// or [`SnapshotReport::NotKept`]. Reading `chunks` runs application code. If that panics,
     /// nothing is stored.
+    #[doc(alias = "store")]
     fn keep(&self, manifest: Manifest, chunks: Chunks);
 
     /// Sends a copy to another node on behalf of the leader of `epoch`. Reports
@@ -36,6 +37,7 @@ pub trait SnapshotKeeper: Send + Sync + 'static {
     fn open(&self, manifest: &Manifest) -> Result<Chunks, String>;
 
     /// Reports that a durable log record now refers to this snapshot, so older ones may be deleted.
+    #[doc(alias = "mark_referenced")]
     fn rests_on(&self, id: SnapshotId);
 
     /// Reports that the protocol has handled one [`SnapshotReport::Received`] without adopting the
@@ -46,10 +48,10 @@ pub trait SnapshotKeeper: Send + Sync + 'static {
     }
 
     /// Deletes whatever is no longer needed, because the disk lacks room for the next snapshot. The
-    /// log durably refers to `current_snapshot`, and is `committed` up to that index.
+    /// log durably refers to `current_snapshot`, and is `commit_index` up to that index.
     #[doc(hidden)]
-    fn free_space(&self, current_snapshot: Option<SnapshotId>, committed: crate::Index) {
-        let _ = (current_snapshot, committed);
+    fn free_space(&self, current_snapshot: Option<SnapshotId>, commit_index: crate::Index) {
+        let _ = (current_snapshot, commit_index);
     }
 }
 
@@ -69,7 +71,7 @@ struct ReportsInner {
     /// The size of the newest known snapshot in bytes, or zero if there is none.
     snapshot_bytes: AtomicU64,
     /// A new snapshot interval, in bytes of commands, that the service has not received yet.
-    new_interval: Mutex<Option<usize>>,
+    new_interval_bytes: Mutex<Option<usize>>,
     /// The disk space that the service needs to compact the log.
     compaction: Mutex<Option<Compaction>>,
     wakeups: OnceLock<Arc<EventCount>>,
@@ -83,6 +85,7 @@ impl fmt::Debug for SnapshotReports {
 
 impl SnapshotReports {
     /// Passes a report to the service. Reports are delivered in order. Never blocks.
+    #[doc(alias = "report")]
     pub fn tell(&self, report: SnapshotReport) {
         if let SnapshotReport::Kept(manifest) = &report {
             self.set_snapshot_size(manifest.size);
@@ -123,7 +126,7 @@ impl SnapshotReports {
 
     /// Asks the service to take a snapshot after every `bytes` of commands from now on.
     pub(super) fn set_snapshot_interval(&self, bytes: usize) {
-        *lock(&self.0.new_interval) = Some(bytes);
+        *lock(&self.0.new_interval_bytes) = Some(bytes);
         self.wake();
     }
 
@@ -176,7 +179,7 @@ impl Snapshots {
 
     /// The new snapshot interval in bytes of commands, if it has changed since the last call.
     pub(super) fn take_new_interval(&self) -> Option<usize> {
-        lock(&self.reports.0.new_interval).take()
+        lock(&self.reports.0.new_interval_bytes).take()
     }
 
     /// Whether a snapshot has been requested since the last call.

@@ -34,7 +34,7 @@ const PAUSED_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// The fewest bytes of records between two checks.
 const CHECK_INTERVAL_BYTES_MIN: u64 = 4 << 10;
 /// With default options, a log keeps up to this many segments without asking for their release.
-const IDLE_SEGMENTS: u64 = 5;
+const IDLE_SEGMENTS_MAX: u64 = 5;
 /// Shards claim this fraction of their records in addition. A checkpoint leaves segments partly empty,
 /// and must also fit on followers, whose logs may be longer than their leader's.
 const CHECKPOINT_SLACK_DIVISOR: u64 = 3;
@@ -71,8 +71,8 @@ pub(super) struct SpaceGuard {
     snapshot: Option<SnapshotId>,
     /// Whether the next new snapshot is one that this guard has requested.
     has_requested_snapshot: bool,
-    /// The last value of [`Balance::retries`].
-    retries: u64,
+    /// The last value of [`Balance::retry_count`].
+    retry_count: u64,
     /// The last value of [`Balance::is_filled_externally`].
     was_filled_externally: bool,
 }
@@ -117,11 +117,12 @@ impl SpaceGuard {
                 .usage_at_compaction
                 .map_or(0, |previous_usage| previous_usage.allocated)
                 .max(log_usage.deleted);
-        let is_worthwhile = pinned_bytes > balance.headroom.max(0) as u64
+        let is_worthwhile = pinned_bytes > balance.headroom_bytes.max(0) as u64
             && balance.free_bytes >= snapshot_bytes + log_usage.segment_bytes;
         // A retry does not trust the estimate: the state may have shrunk. But without a newer commit,
         // the snapshot would only duplicate a received one, and take the room of the next.
-        (is_retry || is_worthwhile) && log_range().is_none_or(|(base, commit)| commit > base)
+        (is_retry || is_worthwhile)
+            && log_range().is_none_or(|(base_index, commit_index)| commit_index > base_index)
     }
 
     /// Whether to write the checkpoints of the shards hosted here, which take `state_bytes` bytes and make
@@ -136,18 +137,18 @@ impl SpaceGuard {
         // While the log before the previous checkpoint remains, the shards that other machines host
         // pin it, so a second checkpoint must leave room for theirs. A checkpoint that does not fit
         // would block the log for good.
-        let idle_bytes = IDLE_SEGMENTS * log_usage.segment_bytes;
-        let has_shrunk = self.usage_at_compaction.is_none_or(|previous_usage| {
+        let idle_bytes = IDLE_SEGMENTS_MAX * log_usage.segment_bytes;
+        let has_log_shrunk = self.usage_at_compaction.is_none_or(|previous_usage| {
             log_usage.deleted
                 > previous_usage
                     .deleted
                     .max(previous_usage.allocated.saturating_sub(idle_bytes))
         });
-        let needed_bytes = if has_shrunk {
+        let needed_bytes = if has_log_shrunk {
             state_bytes
         } else {
-            let other_bytes = live_bytes.saturating_sub(state_bytes);
-            state_bytes + other_bytes + other_bytes / CHECKPOINT_SLACK_DIVISOR
+            let other_shards_bytes = live_bytes.saturating_sub(state_bytes);
+            state_bytes + other_shards_bytes + other_shards_bytes / CHECKPOINT_SLACK_DIVISOR
         };
         // Requested checkpoints take their room only once they are encoded and replicated. A retry
         // follows a time without progress, so they are complete or lost by then.
@@ -172,10 +173,10 @@ impl SpaceGuard {
             / u128::from(state_bytes + obsolete_bytes)) as u64;
         // A checkpoint that a crash or an election interrupts stays in the log. So begin while a
         // second attempt fits too, unless that would mean very frequent checkpoints.
-        let headroom = balance.headroom.max(0) as u64;
-        let threshold_bytes = headroom
+        let headroom_bytes = balance.headroom_bytes.max(0) as u64;
+        let threshold_bytes = headroom_bytes
             .saturating_sub(live_bytes)
-            .max(headroom.min(live_bytes / 4));
+            .max(headroom_bytes.min(live_bytes / 4));
         reclaimable_bytes > threshold_bytes.max(log_usage.segment_bytes)
     }
 }
@@ -214,32 +215,33 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 permanent_bytes,
             }
         });
-        let rewrites = &mut self.housekeeping.rewrites;
+        let rewrite_schedule = &mut self.housekeeping.rewrites;
         let claim = claim.or_else(|| {
             schedules_rewrites.then(|| match A::CONTRACT {
                 Contract::AtomicCommit => {
-                    rewrites.claim_with_checkpoint(log_usage, disk.backlog() as u64)
+                    rewrite_schedule.claim_with_checkpoint(log_usage, disk.backlog() as u64)
                 }
-                _ => rewrites.claim(log_usage, disk.backlog() as u64),
+                _ => rewrite_schedule.claim(log_usage, disk.backlog() as u64),
             })
         });
         let balance = reports
             .budget()
             .update(reports.group(), claim, log_usage, &|| disk.free());
-        let guard = &mut self.housekeeping.space;
+        let space_guard = &mut self.housekeeping.space;
         let Some(balance) = balance else {
-            *guard = SpaceGuard::default();
+            *space_guard = SpaceGuard::default();
             return;
         };
-        guard.observe_snapshot(self.protocol.snapshot(), log_usage);
-        (guard.is_active, guard.are_writes_paused) = (
+        space_guard.observe_snapshot(self.protocol.snapshot(), log_usage);
+        (space_guard.is_active, space_guard.are_writes_paused) = (
             claim.is_some() && !balance.is_filled_externally,
             balance.is_paused,
         );
-        let headroom_share =
-            balance.headroom.max(log_usage.segment_bytes as i64) as u64 / (4 * balance.group_count);
-        guard.check_interval_bytes = (balance.headroom < AMPLE_HEADROOM_BYTES)
-            .then_some(headroom_share.max(CHECK_INTERVAL_BYTES_MIN));
+        let headroom_share_bytes = balance.headroom_bytes.max(log_usage.segment_bytes as i64)
+            as u64
+            / (4 * balance.group_count);
+        space_guard.check_interval_bytes = (balance.headroom_bytes < AMPLE_HEADROOM_BYTES)
+            .then_some(headroom_share_bytes.max(CHECK_INTERVAL_BYTES_MIN));
         // A shard's checkpoint arrives in log messages, and an election may need them too.
         let is_follower = matches!(compaction, Some(Compaction::Snapshot { .. }))
             && self
@@ -249,7 +251,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         // A participant in atomic commit keeps reading: it needs the outcomes, and classic 3PC would
         // take the silence for a crash and decide alone.
         let is_acceptor = schedules_rewrites && matches!(A::CONTRACT, Contract::Register);
-        guard.pauses_log_messages = reports.budget().is_overdrawn() && (is_follower || is_acceptor);
+        space_guard.pauses_log_messages =
+            reports.budget().is_overdrawn() && (is_follower || is_acceptor);
         if reports.budget().is_exhausted() {
             reports.notify_full();
         } else if balance.is_paused {
@@ -260,22 +263,26 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if self.snapshot_dependency.is_waiting() {
             return;
         }
-        let is_retry = mem::replace(&mut guard.retries, balance.retries) != balance.retries
+        let is_retry = mem::replace(&mut space_guard.retry_count, balance.retry_count)
+            != balance.retry_count
             && balance.is_paused;
         if schedules_rewrites {
-            rewrites.begin_if_due(self.effects.last(), log_usage, balance, is_retry);
+            rewrite_schedule.begin_if_due(self.effects.last(), log_usage, balance, is_retry);
         }
         let is_newly_filled = !mem::replace(
-            &mut guard.was_filled_externally,
+            &mut space_guard.was_filled_externally,
             balance.is_filled_externally,
         ) && balance.is_filled_externally;
         if (is_retry || is_newly_filled)
             && let Some(snapshot_store) = &self.snapshot_store
         {
-            let commit_index = self.protocol.view().map_or(Index::ZERO, |log| log.commit);
+            let commit_index = self
+                .protocol
+                .view()
+                .map_or(Index::ZERO, |log_view| log_view.commit);
             snapshot_store.free_space(self.protocol.snapshot(), commit_index);
         }
-        let is_due = match compaction {
+        let is_compaction_due = match compaction {
             None
             | Some(Compaction::Snapshot {
                 is_running: true, ..
@@ -285,8 +292,12 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 growth_bytes,
                 ..
             }) => {
-                let log_range = || self.protocol.view().map(|log| (log.base, log.commit));
-                guard.is_snapshot_due(
+                let log_range = || {
+                    self.protocol
+                        .view()
+                        .map(|log_view| (log_view.base, log_view.commit))
+                };
+                space_guard.is_snapshot_due(
                     state_bytes + growth_bytes,
                     log_usage,
                     balance,
@@ -297,17 +308,20 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             Some(Compaction::Checkpoint {
                 state_bytes,
                 obsolete_bytes,
-            }) => guard.is_checkpoint_due(
+            }) => space_guard.is_checkpoint_due(
                 (state_bytes, obsolete_bytes, live_bytes()),
                 log_usage,
                 balance,
                 is_retry,
             ),
         };
-        if is_due && let Some(snapshot_reports) = &self.snapshot_reports {
-            (guard.usage_at_compaction, guard.has_requested_snapshot) = (Some(log_usage), true);
+        if is_compaction_due && let Some(snapshot_reports) = &self.snapshot_reports {
+            (
+                space_guard.usage_at_compaction,
+                space_guard.has_requested_snapshot,
+            ) = (Some(log_usage), true);
             if let Some(Compaction::Checkpoint { state_bytes, .. }) = compaction {
-                guard.requested_checkpoint_bytes = state_bytes;
+                space_guard.requested_checkpoint_bytes = state_bytes;
             }
             snapshot_reports.request_compaction();
         }
@@ -339,10 +353,10 @@ mod tests {
         };
         let balance = Balance {
             free_bytes: 360,
-            headroom: -60,
+            headroom_bytes: -60,
             is_paused: true,
             is_filled_externally: false,
-            retries: 0,
+            retry_count: 0,
             group_count: 1,
         };
         let is_due = |allocated_bytes, is_retry| {
@@ -357,14 +371,14 @@ mod tests {
     fn a_retry_takes_no_snapshot_without_a_newer_commit() {
         let balance = Balance {
             free_bytes: 50,
-            headroom: -50,
+            headroom_bytes: -50,
             is_paused: true,
             is_filled_externally: false,
-            retries: 1,
+            retry_count: 1,
             group_count: 1,
         };
-        let is_due = |commit| {
-            let log_range = || Some((Index(5), Index(commit)));
+        let is_due = |commit_index| {
+            let log_range = || Some((Index(5), Index(commit_index)));
             SpaceGuard::default().is_snapshot_due(
                 100,
                 LogUsage::default(),

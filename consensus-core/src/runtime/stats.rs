@@ -43,7 +43,7 @@ macro_rules! counters {
             }
 
             pub(super) fn read(&self) -> Counts {
-                self.waits.fill_in(Counts { $($name: self.$name.get()),* })
+                self.waits.with_wait_durations(Counts { $($name: self.$name.get()),* })
             }
         }
 
@@ -139,7 +139,7 @@ counters! {
 #[derive(Debug, Default)]
 pub(super) struct WaitTimes {
     /// Set before the node runs.
-    pub(super) sources: OnceLock<(Clock, Reports)>,
+    pub(super) clock_and_reports: OnceLock<(Clock, Reports)>,
     /// The oldest forced write in flight, and the LSN of its last record.
     pub(super) disk_write_since: WaitingSince,
     pub(super) disk_lsn: Counter,
@@ -149,8 +149,8 @@ pub(super) struct WaitTimes {
 }
 
 impl WaitTimes {
-    fn fill_in(&self, mut counts: Counts) -> Counts {
-        if let Some((clock, reports)) = self.sources.get() {
+    fn with_wait_durations(&self, mut counts: Counts) -> Counts {
+        if let Some((clock, reports)) = self.clock_and_reports.get() {
             // The node may not have taken the disk's report yet.
             if reports.durable().0 < self.disk_lsn.get() {
                 counts.disk_waiting_ns = self.disk_write_since.elapsed_nanos(*clock);
@@ -164,7 +164,7 @@ impl WaitTimes {
 
 impl Counters {
     pub(super) fn lag(&self) -> Option<Lag> {
-        let (clock, _) = self.waits.sources.get()?;
+        let (clock, _) = self.waits.clock_and_reports.get()?;
         lock(&self.waits.catch_up).measure(clock.now(), Index(self.applied.get()))
     }
 }
@@ -193,10 +193,10 @@ impl WaitingSince {
 pub(super) struct Counter(AtomicU64);
 
 impl Counter {
-    /// Adds `amount`. Only the counter's single writer may call this.
+    /// Adds `increment`. Only the counter's single writer may call this.
     #[inline]
-    pub(super) fn add(&self, amount: u64) {
-        self.0.store(self.0.load(Relaxed) + amount, Relaxed);
+    pub(super) fn add(&self, increment: u64) {
+        self.0.store(self.0.load(Relaxed) + increment, Relaxed);
     }
 
     /// Sets the counter to `duration`, in nanoseconds. Only its single writer may call this.
@@ -215,10 +215,10 @@ impl Counter {
         self.0.store(value, Relaxed);
     }
 
-    /// Adds `amount` atomically. Any task may call this.
+    /// Adds `increment` atomically. Any task may call this.
     #[inline]
-    pub(super) fn add_shared(&self, amount: u64) {
-        self.0.fetch_add(amount, Relaxed);
+    pub(super) fn add_shared(&self, increment: u64) {
+        self.0.fetch_add(increment, Relaxed);
     }
 
     #[inline]
@@ -229,6 +229,7 @@ impl Counter {
 
 /// A breakdown of the latency of a call, as means in microseconds.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
+#[doc(alias = "LatencyBreakdown")]
 pub struct Stages {
     /// From accepting the call to passing it to the service.
     pub queue: f64,
@@ -245,11 +246,11 @@ impl Counts {
     /// node that serves clients.
     #[must_use]
     pub fn stages_us(&self) -> Stages {
-        let mean_us = |ns: u64, count: u64| {
-            if count == 0 {
+        let mean_us = |total_ns: u64, sample_count: u64| {
+            if sample_count == 0 {
                 0.0
             } else {
-                ns as f64 / count as f64 / 1000.0
+                total_ns as f64 / sample_count as f64 / 1000.0
             }
         };
         if self.total_count == 0 {
@@ -273,8 +274,10 @@ impl Counts {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Status {
     /// When the status was taken, on the node's own clock.
+    #[doc(alias = "taken_at")]
     pub at: Time,
     /// The protocol's own status, in human-readable form.
+    #[doc(alias = "protocol_status")]
     pub protocol: String,
     /// The leader or coordinator, as far as this node knows.
     pub leader: Option<NodeId>,
@@ -282,8 +285,10 @@ pub struct Status {
     /// index and, on a leader, the progress of all other members.
     pub log: Option<LogView>,
     /// The LSN of the newest record.
+    #[doc(alias = "last_lsn")]
     pub last: Lsn,
     /// The highest durable LSN.
+    #[doc(alias = "durable_lsn")]
     pub durable: Lsn,
     /// Whether the disk is full.
     pub disk_full: bool,

@@ -60,16 +60,20 @@ async fn every_call_of_many_clients_completes(options: Options) {
         let handle = nodes[client as usize % 3].handle().clone();
         clients.spawn(async move {
             for sequence in 1..=50 {
-                let text = body(&format!("{client}/{sequence}"));
+                let request_body = body(&format!("{client}/{sequence}"));
                 let response = handle
-                    .call(ClientId(client.into()), Sequence(sequence), text.clone())
+                    .call(
+                        ClientId(client.into()),
+                        Sequence(sequence),
+                        request_body.clone(),
+                    )
                     .await;
-                assert_eq!(response, Answer::Done(text));
+                assert_eq!(response, Answer::Done(request_body));
             }
         });
     }
-    while let Some(client) = clients.join_next().await {
-        client.expect("every response is correct");
+    while let Some(client_result) = clients.join_next().await {
+        client_result.expect("every response is correct");
     }
     for node in &nodes {
         wait_for_open_calls(node, 0).await;
@@ -173,13 +177,13 @@ async fn options_with_which_a_node_would_do_nothing_are_rejected() {
             ..Options::default()
         },
     );
-    for (options, name) in [
+    for (options, option_name) in [
         (zero_batch_options, "`batch`"),
         (zero_inbox_options, "`inbox_messages`"),
     ] {
         let error = cluster::<Toy>(3, &Blocker::default(), &options).map(drop);
         let error = error.expect_err("it would hang").to_string();
-        assert!(error.contains(name), "{error}");
+        assert!(error.contains(option_name), "{error}");
     }
 }
 
@@ -196,8 +200,8 @@ async fn more_open_calls_than_allowed_are_rejected_as_busy() {
 
 /// A service on its own thread updates the counter shortly after it responds.
 async fn wait_for_open_calls(node: &Running<Toy>, call_count: u64) {
-    let are_open = || node.counts().calls_open == call_count;
-    wait_until("the open calls are counted", are_open).await;
+    let has_expected_count = || node.counts().calls_open == call_count;
+    wait_until("the open calls are counted", has_expected_count).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -277,8 +281,8 @@ async fn a_panic_of_the_service_stops_its_node_and_no_other() {
         assert_eq!(panicking_call.await, Answer::Unknown);
         let error = nodes[0].wait().await.expect_err("must not go on");
         assert!(matches!(error, NodeError::Panicked { .. }), "{error}");
-        let late_call = call(&nodes[0], "late").await;
-        assert_eq!(late_call, Answer::Refused(Refusal::ShuttingDown));
+        let late_response = call(&nodes[0], "late").await;
+        assert_eq!(late_response, Answer::Refused(Refusal::ShuttingDown));
         assert_eq!(call(&nodes[1], "on").await, Answer::Done(body("on")));
     }
 }

@@ -40,16 +40,16 @@ pub(super) const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 /// recovered.
 const SYNC_SAMPLE_TTL: Duration = Duration::from_secs(60);
 /// A round trip must be too long for this whole time before a warning is logged.
-const WARN_AFTER: Duration = Duration::from_secs(2);
+const WARNING_DELAY: Duration = Duration::from_secs(2);
 
 /// The recent round trips to one peer, as smoothed by the transport.
 #[derive(Clone, Copy, Debug)]
 struct PeerPath {
     peer: NodeId,
-    /// The minimum of the current window, which started at `started_at`, and of the previous
+    /// The minimum of the current window, which started at `window_started_at`, and of the previous
     /// window.
     window_minimums: [Duration; 2],
-    started_at: Time,
+    window_started_at: Time,
 }
 
 impl PeerPath {
@@ -57,16 +57,16 @@ impl PeerPath {
         Self {
             peer,
             window_minimums: [round_trip; 2],
-            started_at: now,
+            window_started_at: now,
         }
     }
 
     fn measure(&mut self, now: Time, round_trip: Duration) {
-        if now.since(self.started_at) >= 2 * ROUND_TRIP_WINDOW {
+        if now.since(self.window_started_at) >= 2 * ROUND_TRIP_WINDOW {
             *self = Self::new(self.peer, now, round_trip);
-        } else if now.since(self.started_at) >= ROUND_TRIP_WINDOW {
+        } else if now.since(self.window_started_at) >= ROUND_TRIP_WINDOW {
             self.window_minimums = [round_trip, self.window_minimums[0]];
-            self.started_at = now;
+            self.window_started_at = now;
         } else {
             self.window_minimums[0] = self.window_minimums[0].min(round_trip);
         }
@@ -95,7 +95,7 @@ impl core::fmt::Display for TimeoutWarning {
             round_trip,
             disk_write_time,
         } = self;
-        let (option, value) = (timeouts.option(), timeouts.value());
+        let (option_name, configured_timeout) = (timeouts.option(), timeouts.value());
         // Round up to a value that an operator would write.
         let round_up = |duration: Duration, step_ms: u64| {
             let steps = (duration.as_millis() as u64).div_ceil(step_ms);
@@ -105,7 +105,7 @@ impl core::fmt::Display for TimeoutWarning {
         let round_trip = round_up(*round_trip, 1);
         write!(
             f,
-            "{option} {value:?} is too short for a round trip of {round_trip:?} to node {peer}"
+            "{option_name} {configured_timeout:?} is too short for a round trip of {round_trip:?} to node {peer}"
         )?;
         if disk_write_time.as_millis() > 0 {
             let disk_write_time = round_up(*disk_write_time, 1);
@@ -250,8 +250,8 @@ impl TimeoutScaler {
             self.too_slow_since = None;
             return None;
         }
-        let since = *self.too_slow_since.get_or_insert(now);
-        if self.has_warned || now.since(since) < WARN_AFTER {
+        let too_slow_since = *self.too_slow_since.get_or_insert(now);
+        if self.has_warned || now.since(too_slow_since) < WARNING_DELAY {
             return None;
         }
         self.has_warned = true;
@@ -270,8 +270,8 @@ impl TimeoutScaler {
             Some(membership) => membership.is_voter(peer),
             None => self.initial_members.contains(peer),
         };
-        let voters = self.paths.iter().filter(|path| is_voter(path.peer));
-        voters.max_by_key(|path| path.round_trip())
+        let voter_paths = self.paths.iter().filter(|path| is_voter(path.peer));
+        voter_paths.max_by_key(|path| path.round_trip())
     }
 
     /// The longest round trip to a voter, including the excess of slow disks and capped at
@@ -342,9 +342,9 @@ mod tests {
         duration: Duration,
         round_trip: Duration,
     ) -> Vec<TimeoutWarning> {
-        let end = *now + duration;
+        let end_time = *now + duration;
         let mut warnings = Vec::new();
-        while *now < end {
+        while *now < end_time {
             assert!(scaler.is_due(*now));
             warnings.extend(scaler.measure(*now, &[NEAR_PEER, (NodeId(3), round_trip)]));
             *now = *now + SAMPLE_INTERVAL;
@@ -409,7 +409,7 @@ mod tests {
         {
             let (mut scaler, mut now) = (new_scaler(timeouts), Time::ZERO);
             // The last case is a disk of ordinary speed.
-            for (sync_ms, delay) in [
+            for (sync_ms, expected_timeout) in [
                 (200, ms(150)),
                 (200, slow_disk_timeout),
                 (300, slow_disk_timeout),
@@ -421,7 +421,7 @@ mod tests {
                 scaler.measure(now, &[(NodeId(2), Duration::ZERO)]);
                 assert_eq!(
                     scaler.scale_timeout(ms(150)),
-                    delay,
+                    expected_timeout,
                     "{timeouts:?} after {sync_ms} ms"
                 );
             }
@@ -431,25 +431,25 @@ mod tests {
     #[test]
     fn writes_queued_behind_one_slow_sync_scale_no_timeout() {
         let mut scaler = new_scaler(ELECTION_TIMEOUTS.stretched_when(true).behind_disks());
-        let at = |millis| Time::ZERO + ms(millis);
-        scaler.on_synced(at(500), at(0));
-        scaler.on_synced(at(505), at(10));
-        scaler.measure(at(505), &[NEAR_PEER]);
+        let time_at_ms = |millis| Time::ZERO + ms(millis);
+        scaler.on_synced(time_at_ms(500), time_at_ms(0));
+        scaler.on_synced(time_at_ms(505), time_at_ms(10));
+        scaler.measure(time_at_ms(505), &[NEAR_PEER]);
         assert_eq!(scaler.scale_timeout(ms(150)), ms(150));
     }
 
     #[test]
     fn an_idle_node_forgets_that_its_disk_was_slow() {
         let mut scaler = new_scaler(ELECTION_TIMEOUTS.stretched_when(true).behind_disks());
-        let (at, round_trips) = (
+        let (time_at_ms, round_trips) = (
             |millis| Time::ZERO + ms(millis),
             [(NodeId(2), Duration::ZERO)],
         );
-        scaler.on_synced(at(200), at(0));
-        scaler.on_synced(at(400), at(200));
-        scaler.measure(at(400), &round_trips);
+        scaler.on_synced(time_at_ms(200), time_at_ms(0));
+        scaler.on_synced(time_at_ms(400), time_at_ms(200));
+        scaler.measure(time_at_ms(400), &round_trips);
         assert_eq!(scaler.scale_timeout(ms(150)), ms(1_050));
-        scaler.measure(at(400) + SYNC_SAMPLE_TTL, &round_trips);
+        scaler.measure(time_at_ms(400) + SYNC_SAMPLE_TTL, &round_trips);
         assert_eq!(scaler.scale_timeout(ms(150)), ms(150));
     }
 

@@ -41,8 +41,10 @@ pub enum TimeoutsError {
         /// The name of the option.
         option: &'static str,
         /// The current value, which stays in effect.
+        #[doc(alias = "current_timeout")]
         now: Duration,
         /// The rejected value.
+        #[doc(alias = "requested_timeout")]
         wanted: Duration,
     },
 }
@@ -74,17 +76,18 @@ impl TimeoutUpdater {
         node: NodeId,
     ) -> (Self, Option<ConfiguredTimeouts>) {
         let timeouts = A::timeouts(options);
-        let sender = timeouts.map(watch::Sender::new);
-        let configured_timeouts = timeouts.zip(sender.as_ref());
-        let configured_timeouts = configured_timeouts
-            .map(|(timeouts, sender)| ConfiguredTimeouts::new(timeouts, sender.subscribe()));
+        let timeouts_tx = timeouts.map(watch::Sender::new);
+        let configured_timeouts = timeouts.zip(timeouts_tx.as_ref());
+        let configured_timeouts = configured_timeouts.map(|(timeouts, timeouts_tx)| {
+            ConfiguredTimeouts::new(timeouts, timeouts_tx.subscribe())
+        });
         // In other contracts, timeouts matter for safety: three-phase commit requires them to be
         // equal on all nodes.
         let may_change = A::CONTRACT == Contract::ReplicatedLog;
         let timeout_updater = Self {
             node,
             initial_members,
-            timeouts_tx: sender.filter(|_| may_change),
+            timeouts_tx: timeouts_tx.filter(|_| may_change),
         };
         (timeout_updater, configured_timeouts)
     }
@@ -95,11 +98,12 @@ impl TimeoutUpdater {
         leases: Leases,
     ) -> Result<(), TimeoutsError> {
         A::config(options, &self.initial_members, self.node).map_err(TimeoutsError::Config)?;
-        let (Some(sender), Some(new_timeouts)) = (&self.timeouts_tx, A::timeouts(options)) else {
+        let (Some(timeouts_tx), Some(new_timeouts)) = (&self.timeouts_tx, A::timeouts(options))
+        else {
             return Err(TimeoutsError::Fixed(A::NAME));
         };
         let mut result = Ok(());
-        sender.send_if_modified(|current_timeouts| {
+        timeouts_tx.send_if_modified(|current_timeouts| {
             if new_timeouts.value() < current_timeouts.value() && leases == Leases::Possible {
                 result = Err(TimeoutsError::Shorter {
                     option: current_timeouts.option(),
@@ -157,7 +161,7 @@ impl ConfiguredTimeouts {
             self.period_factor = self.timeout_factor.min(1.0);
             return false;
         }
-        let new_factor = self.ratio_of(requested_timeouts);
+        let new_factor = self.ratio_to_initial(requested_timeouts);
         self.period_factor = new_factor.min(self.timeout_factor).min(1.0);
         if new_factor < self.timeout_factor {
             // Each new value gets the full delay, because it too must reach the other nodes.
@@ -177,7 +181,7 @@ impl ConfiguredTimeouts {
     }
 
     /// The ratio of `timeouts` to those with which the protocol was started.
-    fn ratio_of(&self, timeouts: Timeouts) -> f64 {
+    fn ratio_to_initial(&self, timeouts: Timeouts) -> f64 {
         if self.initial_timeout.is_zero() || timeouts.value() == self.initial_timeout {
             return 1.0;
         }
@@ -213,10 +217,10 @@ mod tests {
     }
 
     fn start_with_timeout(initial_ms: u64) -> (watch::Sender<Timeouts>, ConfiguredTimeouts) {
-        let sender = watch::Sender::new(fixed_timeouts(initial_ms));
+        let timeouts_tx = watch::Sender::new(fixed_timeouts(initial_ms));
         let configured_timeouts =
-            ConfiguredTimeouts::new(fixed_timeouts(initial_ms), sender.subscribe());
-        (sender, configured_timeouts)
+            ConfiguredTimeouts::new(fixed_timeouts(initial_ms), timeouts_tx.subscribe());
+        (timeouts_tx, configured_timeouts)
     }
 
     #[test]

@@ -39,7 +39,7 @@ pub(super) struct Resend;
 pub(super) struct Toy {
     members: Members,
     node: NodeId,
-    last_number: u64,
+    last_message_id: u64,
     stored_count: u64,
     pending_calls: BTreeMap<u64, (CallId, Tally)>,
     own_writes: Unsynced<u64>,
@@ -52,22 +52,22 @@ const RESEND_TIMEOUT: RangeInclusive<Duration> =
     Duration::from_millis(20)..=Duration::from_millis(40);
 
 impl Toy {
-    fn record_ack(&mut self, node: NodeId, number: u64, effects: &mut Effects<Self>) {
-        let Some((call, tally)) = self.pending_calls.get_mut(&number) else {
+    fn record_ack(&mut self, node: NodeId, message_id: u64, effects: &mut Effects<Self>) {
+        let Some((call_id, acks)) = self.pending_calls.get_mut(&message_id) else {
             return;
         };
-        tally.add(&self.members, node);
-        if tally.count() >= majority(self.members.count()) {
-            effects.emit(*call);
-            self.pending_calls.remove(&number);
+        acks.add(&self.members, node);
+        if acks.count() >= majority(self.members.count()) {
+            effects.emit(*call_id);
+            self.pending_calls.remove(&message_id);
         }
     }
 
-    fn broadcast(&self, number: u64, effects: &mut Effects<Self>) {
+    fn broadcast(&self, message_id: u64, effects: &mut Effects<Self>) {
         for to in self.members.others(self.node) {
             // These messages promise nothing, so they need not wait for this node's disk.
             let reason = Early::Authority(Lsn::ZERO);
-            effects.send_early(to, Message::Store { number }, reason);
+            effects.send_early(to, Message::Store { number: message_id }, reason);
         }
     }
 }
@@ -90,7 +90,7 @@ impl Protocol for Toy {
         Ok(Self {
             members,
             node,
-            last_number: u64::from(node.0) << 48 | u64::from(boot.0) << 32,
+            last_message_id: u64::from(node.0) << 48 | u64::from(boot.0) << 32,
             stored_count: records.len() as u64,
             pending_calls: BTreeMap::new(),
             own_writes: Unsynced::new(records.last().map_or(Lsn::ZERO, |(lsn, _)| *lsn)),
@@ -99,33 +99,36 @@ impl Protocol for Toy {
 
     fn handle(&mut self, _now: Time, input: Input<Self>, effects: &mut Effects<Self>) {
         match input {
-            Input::Request(call) => {
-                self.last_number += 1;
-                let number = self.last_number;
+            Input::Request(call_id) => {
+                self.last_message_id += 1;
+                let message_id = self.last_message_id;
                 self.stored_count += 1;
-                self.pending_calls.insert(number, (call, Tally::default()));
-                let lsn = effects.persist(Record::Stored { number });
-                self.own_writes.push(lsn, number);
-                self.broadcast(number, effects);
+                self.pending_calls
+                    .insert(message_id, (call_id, Tally::default()));
+                let lsn = effects.persist(Record::Stored { number: message_id });
+                self.own_writes.push(lsn, message_id);
+                self.broadcast(message_id, effects);
                 effects.set_timer(Resend, RESEND_TIMEOUT);
             }
             Input::Receive { from, message } => match message {
-                Message::Store { number } => {
+                Message::Store { number: message_id } => {
                     self.stored_count += 1;
-                    effects.persist(Record::Stored { number });
-                    effects.send(from, Message::Stored { number });
+                    effects.persist(Record::Stored { number: message_id });
+                    effects.send(from, Message::Stored { number: message_id });
                 }
-                Message::Stored { number } => self.record_ack(from, number, effects),
+                Message::Stored { number: message_id } => {
+                    self.record_ack(from, message_id, effects)
+                }
             },
             Input::Durable(lsn) => {
-                let durable_numbers: Vec<_> = self.own_writes.settle(lsn).collect();
-                for number in durable_numbers {
-                    self.record_ack(self.node, number, effects);
+                let durable_message_ids: Vec<_> = self.own_writes.settle(lsn).collect();
+                for message_id in durable_message_ids {
+                    self.record_ack(self.node, message_id, effects);
                 }
             }
             Input::Timer(Resend) => {
-                for number in self.pending_calls.keys() {
-                    self.broadcast(*number, effects);
+                for message_id in self.pending_calls.keys() {
+                    self.broadcast(*message_id, effects);
                 }
                 if !self.pending_calls.is_empty() {
                     effects.set_timer(Resend, RESEND_TIMEOUT);
@@ -165,7 +168,7 @@ impl Algorithm for Toy {
 
     fn needs_disk(&self) -> bool {
         let quorum_size = majority(self.members.count());
-        let lacks_one_ack = |(_, tally): &(CallId, Tally)| tally.count() + 1 >= quorum_size;
+        let lacks_one_ack = |(_, acks): &(CallId, Tally)| acks.count() + 1 >= quorum_size;
         self.pending_calls.is_empty() || self.pending_calls.values().any(lacks_one_ack)
     }
 
@@ -235,8 +238,8 @@ impl Service<Toy> for Echo {
     }
 
     fn wake(&mut self, _: Time, out: &mut Outbox<Toy>) {
-        if let Some((_, call)) = self.deferred_call.take() {
-            out.answer(call, Answer::Done(Bytes::from_static(b"later")));
+        if let Some((_, call_id)) = self.deferred_call.take() {
+            out.answer(call_id, Answer::Done(Bytes::from_static(b"later")));
         }
     }
 

@@ -21,6 +21,7 @@ use bytes::Bytes;
 
 /// The response of the atomic commit and register services to a client that opens a session. They
 /// do not deduplicate calls: a retry with the same sequence number may execute a second time.
+#[doc(alias = "NO_DEDUPLICATION")]
 pub const REMEMBERS_NO_CALLS: &[u8] = b"no calls are remembered";
 
 /// Limits of a node's service and its bank, and the bank's lock policy.
@@ -30,10 +31,13 @@ pub struct Limits {
     /// bring their total work above 64 MiB. Default: 65,536.
     pub calls_max: usize,
     /// The initial balance of every account. Default: 2⁴⁰, more than any benchmark spends.
+    #[doc(alias = "initial_balance")]
     pub initial: i64,
     /// What a transfer does when an account is locked. Default: it is aborted immediately.
+    #[doc(alias = "lock_policy")]
     pub policy: LockPolicy,
     /// Number of outcomes after which the bank requests a checkpoint. Default: 4,096.
+    #[doc(alias = "outcomes_per_checkpoint")]
     pub checkpoint_every: usize,
 }
 
@@ -71,7 +75,7 @@ pub struct CommitService {
     coordinator: Option<NodeId>,
     bank: Bank,
     pending_calls: PendingCalls,
-    blocked: BTreeMap<Transaction, Vec<NodeId>>,
+    blocked_transactions: BTreeMap<Transaction, Vec<NodeId>>,
     operator_requests: OperatorRequests,
     /// The bank's output. Empty between events.
     votes: Votes,
@@ -87,7 +91,7 @@ impl CommitService {
             coordinator,
             bank,
             pending_calls: PendingCalls::new(calls_max),
-            blocked: BTreeMap::new(),
+            blocked_transactions: BTreeMap::new(),
             operator_requests: OperatorRequests::new(),
             votes: Votes::new(),
             limits: None,
@@ -103,12 +107,14 @@ impl CommitService {
     /// The transactions that this node cannot resolve on its own, each with the nodes that know or
     /// can decide its outcome.
     #[must_use]
+    #[doc(alias = "blocked_transactions")]
     pub const fn blocked(&self) -> &BTreeMap<Transaction, Vec<NodeId>> {
-        &self.blocked
+        &self.blocked_transactions
     }
 
     /// The transactions whose heuristic decision was wrong, each with its true outcome.
     #[must_use]
+    #[doc(alias = "heuristic_damage")]
     pub const fn damaged(&self) -> &BTreeMap<Transaction, atomic_commit::Outcome> {
         &self.operator_requests.heuristic_damage
     }
@@ -116,13 +122,16 @@ impl CommitService {
     fn begin<P: Protocol<Request = Request>>(
         &mut self,
         id: CallId,
-        work: Vec<(NodeId, Bytes)>,
+        work_by_participant: Vec<(NodeId, Bytes)>,
         out: &mut Outbox<P>,
     ) {
-        let Some(token) = self.pending_calls.try_insert(id, &work) else {
+        let Some(token) = self.pending_calls.try_insert(id, &work_by_participant) else {
             return out.answer(id, Answer::Refused(Refusal::Busy));
         };
-        out.requests.push(Request::Begin { token, work });
+        out.requests.push(Request::Begin {
+            token,
+            work: work_by_participant,
+        });
     }
 
     fn submit_votes<P: Protocol<Request = Request>>(&mut self, out: &mut Outbox<P>) {
@@ -137,7 +146,7 @@ impl CommitService {
         transaction: Transaction,
         out: &mut Outbox<P>,
     ) {
-        self.blocked.remove(&transaction);
+        self.blocked_transactions.remove(&transaction);
         out.requests.push(Request::Done {
             transaction,
             kept: Kept::Log,
@@ -220,10 +229,10 @@ where
                 self.begin(call.id, Work::encode_per_node(age, updates, &note), out);
             }
             Ok(Operation::Audit {}) => {
-                let (changed, prepared) = self.bank.holdings();
+                let (changed_balances, prepared) = self.bank.holdings();
                 let holdings = Outcome::Holdings {
                     node: self.bank.node(),
-                    changed,
+                    changed: changed_balances,
                     prepared,
                     locks: self.bank.locks_held() as u64,
                 };
@@ -284,14 +293,16 @@ where
                 transaction,
                 waiting_for,
             } => {
-                self.blocked.insert(transaction, waiting_for);
+                self.blocked_transactions.insert(transaction, waiting_for);
             }
             Event::Damage {
-                transaction, truth, ..
+                transaction,
+                truth: true_outcome,
+                ..
             } => {
                 self.operator_requests
                     .heuristic_damage
-                    .insert(transaction, truth);
+                    .insert(transaction, true_outcome);
             }
             Event::Forgotten { token, transaction } => {
                 if let Some(id) = self.pending_calls.complete(token) {

@@ -84,14 +84,14 @@ impl Command {
     /// Returns `None` for an invalid body, or a command of a later release.
     pub(super) fn decode(body: &[u8]) -> Option<Self> {
         let (tag, fields) = body.split_first()?;
-        let input = &mut Decoder::new(Bytes::copy_from_slice(fields));
+        let decoder = &mut Decoder::new(Bytes::copy_from_slice(fields));
         match tag {
             1 => Some(Self::Compute),
             2 => Some(Self::Compare(Reference {
-                index: Field::take(input).ok()?,
-                node: Field::take(input).ok()?,
-                value: Field::take(input).ok()?,
-                is_majority: Field::take(input).ok()?,
+                index: Field::take(decoder).ok()?,
+                node: Field::take(decoder).ok()?,
+                value: Field::take(decoder).ok()?,
+                is_majority: Field::take(decoder).ok()?,
             })),
             _ => None,
         }
@@ -154,8 +154,9 @@ mod tests {
 
     #[test]
     fn commands_round_trip_and_truncated_ones_are_ignored() {
-        let compare = Command::Compare(Reference::of_majority(Index(300), NodeId(2), u64::MAX));
-        for command in [Command::Compute, compare] {
+        let compare_command =
+            Command::Compare(Reference::of_majority(Index(300), NodeId(2), u64::MAX));
+        for command in [Command::Compute, compare_command] {
             let body = command.encode();
             assert_eq!(Command::decode(&body), Some(command));
             assert_eq!(Command::decode(&body[..body.len() - 1]), None);

@@ -32,12 +32,16 @@ use core::task::Waker;
 /// restart, and lost transactions are not reported.
 pub trait Resource: Send {
     /// Sets the waker that the resource wakes when it has requests.
+    #[doc(alias = "set_waker")]
     fn woken_by(&mut self, waker: Waker);
     /// Delivers one of the four events listed above.
+    #[doc(alias = "handle_event")]
     fn tell(&mut self, event: Event);
     /// Whether the resource has requests for the protocol.
+    #[doc(alias = "has_requests")]
     fn is_waiting(&self) -> bool;
     /// Appends the resource's requests to `requests`, in order.
+    #[doc(alias = "take_requests")]
     fn take(&mut self, requests: &mut Vec<Request>);
 
     /// The state that the resource needs after a restart, for a checkpoint that covers every
@@ -182,6 +186,7 @@ pub enum Told {
     },
     /// The participant has handled the operator's request. A decision that resolved an in-doubt
     /// transaction is durable.
+    #[doc(alias = "Acknowledged")]
     Heard {},
 }
 
@@ -264,12 +269,13 @@ impl<R: Resource> ExternalService<R> {
         out: &mut Outbox<P>,
     ) {
         let Ask::Begin { work } = request else {
-            let settle = |transaction, outcome| self.resource.settle(transaction, outcome);
+            let settle_in_resource =
+                |transaction, outcome| self.resource.settle(transaction, outcome);
             return self.operator_requests.handle(
                 id,
                 &request,
                 &mut self.pending_calls,
-                settle,
+                settle_in_resource,
                 out,
             );
         };
@@ -372,12 +378,12 @@ where
                 token,
                 transactions,
             } => {
-                let (unsettled, pending_calls) =
+                let (unsettled_transactions, pending_calls) =
                     (self.resource.unsettled(), &mut self.pending_calls);
                 self.operator_requests.on_in_doubt_list(
                     token,
                     transactions,
-                    unsettled,
+                    unsettled_transactions,
                     pending_calls,
                     out,
                 );
@@ -388,11 +394,13 @@ where
             }
             // Redelivered after every restart until it is acknowledged.
             Event::Damage {
-                transaction, truth, ..
+                transaction,
+                truth: true_outcome,
+                ..
             } => {
                 self.operator_requests
                     .heuristic_damage
-                    .insert(transaction, truth);
+                    .insert(transaction, true_outcome);
             }
             // Clients see blocked transactions through `ListInDoubt`, and operators through the
             // protocol's status.

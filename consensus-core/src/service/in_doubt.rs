@@ -45,14 +45,14 @@ impl OperatorRequests {
         }
     }
 
-    /// Handles any request but [`Ask::Begin`]. `settle` offers a decision to the resource, and
+    /// Handles any request but [`Ask::Begin`]. `settle_in_resource` offers a decision to the resource, and
     /// returns whether the resource was waiting for it.
     pub(super) fn handle<P: Protocol<Request = Request>>(
         &mut self,
         id: CallId,
         request: &Ask,
         pending_calls: &mut PendingCalls,
-        settle: impl FnOnce(Transaction, Outcome) -> bool,
+        settle_in_resource: impl FnOnce(Transaction, Outcome) -> bool,
         out: &mut Outbox<P>,
     ) {
         let request = match *request {
@@ -70,7 +70,7 @@ impl OperatorRequests {
                 transaction,
                 outcome,
             } => {
-                let is_settled = settle(transaction, outcome);
+                let is_settled = settle_in_resource(transaction, outcome);
                 // Only the true outcome acknowledges damage. The wrong decision may just be a retry
                 // after a lost response, which does not show that an operator has seen the damage.
                 if self.heuristic_damage.get(&transaction) == Some(&outcome) {
@@ -99,20 +99,23 @@ impl OperatorRequests {
         out.requests.push(Request::ListInDoubt { token });
     }
 
-    /// Handles the protocol's list of in-doubt transactions. `unsettled` is the resource's list.
+    /// Handles the protocol's list of in-doubt transactions. `unsettled_transactions` is the resource's list.
     pub(super) fn on_in_doubt_list<P: Protocol>(
         &mut self,
         token: Token,
         mut transactions: Vec<(Transaction, Vec<NodeId>)>,
-        unsettled: Vec<Transaction>,
+        unsettled_transactions: Vec<Transaction>,
         pending_calls: &mut PendingCalls,
         out: &mut Outbox<P>,
     ) {
         if let Some(id) = self.pending_decisions.remove(&token) {
             out.answer(id, Answer::Done(encode(&Told::Heard {})));
         } else if let Some(id) = pending_calls.complete(token) {
-            let to_settle = self.transactions_to_settle(unsettled).into_iter();
-            transactions.extend(to_settle.map(|transaction| (transaction, Vec::new())));
+            let transactions_to_settle = self
+                .transactions_to_settle(unsettled_transactions)
+                .into_iter();
+            transactions
+                .extend(transactions_to_settle.map(|transaction| (transaction, Vec::new())));
             out.answer(id, Answer::Done(encode(&Told::InDoubt { transactions })));
         }
     }
@@ -120,15 +123,16 @@ impl OperatorRequests {
     /// The transactions that need an operator's attention, given those that the resource lists.
     pub(super) fn transactions_to_settle(
         &self,
-        mut unsettled: Vec<Transaction>,
+        mut unsettled_transactions: Vec<Transaction>,
     ) -> Vec<Transaction> {
-        unsettled.retain(|transaction| !self.heuristic_damage.contains_key(transaction));
-        unsettled.extend(self.heuristic_damage.keys());
-        unsettled
+        unsettled_transactions
+            .retain(|transaction| !self.heuristic_damage.contains_key(transaction));
+        unsettled_transactions.extend(self.heuristic_damage.keys());
+        unsettled_transactions
     }
 
     pub(super) fn abandon(&mut self, id: CallId) {
-        self.pending_decisions.retain(|_, call| *call != id);
+        self.pending_decisions.retain(|_, call_id| *call_id != id);
     }
 }
 

@@ -38,6 +38,7 @@ impl Manage {
 
 /// The membership of a group, as one node knows it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+#[doc(alias = "GroupMembership")]
 pub struct Group {
     /// The log entry with this membership; zero for the initial one.
     pub index: Index,
@@ -67,7 +68,8 @@ impl Group {
     fn reflects_all(&self, changes: &[MemberChange]) -> bool {
         changes.iter().enumerate().all(|(position, change)| {
             let mut later_changes = changes[position + 1..].iter();
-            self.reflects(change) || later_changes.any(|later| supersedes(later, change))
+            self.reflects(change)
+                || later_changes.any(|later_change| supersedes(later_change, change))
         })
     }
 
@@ -86,14 +88,19 @@ impl Group {
     }
 }
 
-/// Whether `later` overwrites an effect of `earlier`, when both are in one batch.
-fn supersedes(later: &MemberChange, earlier: &MemberChange) -> bool {
+/// Whether `later_change` overwrites an effect of `earlier_change`, when both are in one batch.
+fn supersedes(later_change: &MemberChange, earlier_change: &MemberChange) -> bool {
     use MemberChange::{AddLearner, Demote, Promote, Remove, SetContext};
-    match (earlier, later) {
+    match (earlier_change, later_change) {
         (AddLearner(member), Remove(node) | SetContext(node, _))
         | (Remove(node), AddLearner(member)) => member.node == *node,
-        (Promote(node) | Demote(node), Promote(other) | Demote(other) | Remove(other))
-        | (SetContext(node, _), SetContext(other, _) | Remove(other)) => node == other,
+        (
+            Promote(node) | Demote(node),
+            Promote(other_node) | Demote(other_node) | Remove(other_node),
+        )
+        | (SetContext(node, _), SetContext(other_node, _) | Remove(other_node)) => {
+            node == other_node
+        }
         _ => false,
     }
 }
@@ -112,7 +119,7 @@ struct PendingRequest {
 #[derive(Debug, Default)]
 pub(super) struct MembershipManager {
     group: Group,
-    pending: Option<PendingRequest>,
+    pending_request: Option<PendingRequest>,
 }
 
 impl MembershipManager {
@@ -129,7 +136,7 @@ impl MembershipManager {
         request: Manage,
         out: &mut Outbox<P>,
     ) {
-        if self.pending.is_some() {
+        if self.pending_request.is_some() {
             return out.answer(id, Answer::Refused(Refusal::ChangePending));
         }
         out.requests.push(match &request {
@@ -139,7 +146,7 @@ impl MembershipManager {
             },
             Manage::Transfer(to) => Request::TransferLeadership { token, to: *to },
         });
-        self.pending = Some(PendingRequest {
+        self.pending_request = Some(PendingRequest {
             id,
             token,
             request,
@@ -172,15 +179,17 @@ impl MembershipManager {
         }
         group.is_settled = true;
         out.group = Some(Box::new(group.clone()));
-        let completed_request = self.pending.take_if(|pending| match &pending.request {
-            Manage::Change(changes) => {
-                group.index > pending.base_index && group.reflects_all(changes)
-            }
-            Manage::Transfer(_) => false,
-        });
-        if let Some(pending) = completed_request {
+        let completed_request =
+            self.pending_request
+                .take_if(|pending_request| match &pending_request.request {
+                    Manage::Change(changes) => {
+                        group.index > pending_request.base_index && group.reflects_all(changes)
+                    }
+                    Manage::Transfer(_) => false,
+                });
+        if let Some(pending_request) = completed_request {
             out.answer(
-                pending.id,
+                pending_request.id,
                 Answer::Done(Manage::encode_change_index(group.index)),
             );
         }
@@ -191,8 +200,9 @@ impl MembershipManager {
     fn has_lost_vote(&self, local_node: NodeId, applied_index: Index) -> bool {
         let group = &self.group;
         let is_committed = |base_index| group.index > base_index && applied_index >= group.index;
-        let mut pending = self.pending.iter();
-        pending.any(|pending| is_committed(pending.base_index)) && !group.is_voter(local_node)
+        let mut pending_request = self.pending_request.iter();
+        pending_request.any(|pending_request| is_committed(pending_request.base_index))
+            && !group.is_voter(local_node)
     }
 
     /// Handles a leader change at node `local_node`, which has applied the entries up to `applied_index`.
@@ -202,10 +212,10 @@ impl MembershipManager {
         (local_node, applied_index): (NodeId, Index),
         out: &mut Outbox<P>,
     ) {
-        let Some(pending) = &self.pending else {
+        let Some(pending_request) = &self.pending_request else {
             return;
         };
-        let response = match (&pending.request, leader) {
+        let response = match (&pending_request.request, leader) {
             (Manage::Change(_), _) if leader == Some(local_node) => return,
             (Manage::Change(_), _) if self.has_lost_vote(local_node, applied_index) => return,
             // The change's entry may or may not survive.
@@ -219,8 +229,8 @@ impl MembershipManager {
                 }
             }
         };
-        out.answer(pending.id, response);
-        self.pending = None;
+        out.answer(pending_request.id, response);
+        self.pending_request = None;
     }
 
     /// Handles a rejection by the protocol. Returns false if `token` belongs to another kind of
@@ -231,7 +241,10 @@ impl MembershipManager {
         reason: &Reason,
         out: &mut Outbox<P>,
     ) -> bool {
-        let Some(pending) = self.pending.take_if(|pending| pending.token == token) else {
+        let Some(pending_request) = self
+            .pending_request
+            .take_if(|pending_request| pending_request.token == token)
+        else {
             return false;
         };
         let rejection = match reason {
@@ -242,13 +255,14 @@ impl MembershipManager {
             Reason::Impossible => Refusal::Impossible,
             Reason::TransferFailed => Refusal::TransferFailed,
         };
-        out.answer(pending.id, Answer::Refused(rejection));
+        out.answer(pending_request.id, Answer::Refused(rejection));
         true
     }
 
     /// Forgets a request for which the operator no longer waits. It may still be executed.
     pub(super) fn abandon(&mut self, id: CallId) {
-        self.pending.take_if(|pending| pending.id == id);
+        self.pending_request
+            .take_if(|pending_request| pending_request.id == id);
     }
 }
 
@@ -341,11 +355,11 @@ mod tests {
             disk: DiskId(0),
             context: Bytes::new(),
         };
-        let group = |members| Group {
+        let group_with = |members| Group {
             members,
             ..Group::default()
         };
-        let group_before = group(Membership {
+        let group_before = group_with(Membership {
             voters: alloc::vec![member(1), member(2)],
             ..Membership::default()
         });
@@ -358,7 +372,7 @@ mod tests {
             [Demote(NodeId(2)), set_context(2, "")],
         ] {
             let new_members = group_before.members.changed(&changes, |_| true);
-            let group_after = group(new_members.expect("the batch is valid"));
+            let group_after = group_with(new_members.expect("the batch is valid"));
             assert!(group_after.reflects_all(&changes), "{changes:?}");
             assert!(!group_before.reflects_all(&changes), "{changes:?}");
         }

@@ -139,8 +139,10 @@ pub struct Outbox<P: Protocol> {
     pub answers: Vec<(CallId, Answer)>,
     /// Snapshot commands, which the driver executes in order before it passes anything else to the
     /// service.
+    #[doc(alias = "snapshot_commands")]
     pub snapshots: Vec<SnapshotOrder>,
     /// The new membership, if it has changed. The driver passes it to the transport.
+    #[doc(alias = "membership")]
     pub group: Option<Box<Group>>,
 }
 
@@ -165,6 +167,7 @@ impl<P: Protocol> Outbox<P> {
 /// Identifies the command that a state machine is applying.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
+#[doc(alias = "CommandInProgress")]
 pub struct Applying {
     /// Its index in the log.
     pub index: Index,
@@ -188,6 +191,7 @@ pub trait Service<P: Protocol> {
     /// Sets the waker for an external resource. After a wake-up, the driver calls
     /// [`next_wake`](Self::next_wake) again. Real-time drivers call this once, before any other
     /// method.
+    #[doc(alias = "set_waker")]
     fn woken_by(&mut self, waker: Waker) {
         let _ = waker;
     }
@@ -195,6 +199,7 @@ pub trait Service<P: Protocol> {
     /// Reports that the node joined its group with `disk` after the bootstrap. An earlier disk of
     /// the node may have used the same [`Boot`](crate::Boot) numbers, so IDs derived from them
     /// alone are not unique. Called before any call or event.
+    #[doc(alias = "on_joined")]
     fn joined_with(&mut self, disk: DiskId) {
         let _ = disk;
     }
@@ -230,6 +235,7 @@ pub trait Service<P: Protocol> {
 
     /// Whether `call` is read-only and needs no disk space on any node. All other calls are
     /// rejected while this node's disk is full.
+    #[doc(alias = "is_read_only")]
     fn only_reads(&self, call: &Call) -> bool {
         let _ = call;
         false
@@ -272,6 +278,7 @@ pub trait Service<P: Protocol> {
     /// Requests a snapshot of the current state, for a backup. If another snapshot is being
     /// written, this one is taken as soon as that has finished. Only for services that use
     /// snapshots.
+    #[doc(alias = "take_snapshot")]
     fn keep_snapshot(&mut self, now: Time, out: &mut Outbox<P>) {
         let _ = (now, out);
     }
@@ -280,6 +287,7 @@ pub trait Service<P: Protocol> {
     /// [`keep_snapshot`](Self::keep_snapshot), but a service with automatic snapshots disabled
     /// should ignore it. The driver repeats the call as long as the log is too long, even while the
     /// requested snapshot is being written; such a repeat need not cause another snapshot.
+    #[doc(alias = "compact_log")]
     fn shorten_log(&mut self, now: Time, out: &mut Outbox<P>) {
         self.keep_snapshot(now, out);
     }
@@ -305,6 +313,7 @@ pub trait Service<P: Protocol> {
 
     /// The index of the last applied entry of a replicated log. `None` for services of other
     /// contracts.
+    #[doc(alias = "applied_index")]
     fn applied(&self) -> Option<Index> {
         None
     }
@@ -323,6 +332,7 @@ pub trait Service<P: Protocol> {
 
     /// The number of transactions that need an operator because an external resource does not
     /// confirm their outcome. Polled after every batch of calls. Default: 0.
+    #[doc(alias = "unsettled_count")]
     fn unsettled(&self) -> usize {
         0
     }

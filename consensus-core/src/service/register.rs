@@ -75,6 +75,7 @@ pub struct Limits {
     pub value_bytes_max: usize,
     /// Number of earlier writes whose identity is stored with a value, about 20 bytes each.
     /// Default: 8.
+    #[doc(alias = "earlier_writes_max")]
     pub history: usize,
 }
 
@@ -100,7 +101,7 @@ pub struct RegisterService {
     /// The key of each request in flight.
     keys_by_token: HashedMap<Token, Key>,
     /// For each pending call, its key and the size of the value that it would write.
-    calls: HashedMap<CallId, (Key, usize)>,
+    pending_calls: HashedMap<CallId, (Key, usize)>,
     /// The sum of those sizes.
     pending_bytes: usize,
     cache: Cache,
@@ -133,7 +134,7 @@ impl RegisterService {
             last_token: 0,
             queues: HashedMap::new(),
             keys_by_token: HashedMap::new(),
-            calls: HashedMap::new(),
+            pending_calls: HashedMap::new(),
             pending_bytes: 0,
             cache: Cache::new(limits.cached_keys_max),
         }
@@ -141,8 +142,9 @@ impl RegisterService {
 
     /// The number of pending calls.
     #[must_use]
+    #[doc(alias = "pending_call_count")]
     pub fn waiting(&self) -> usize {
-        self.calls.len()
+        self.pending_calls.len()
     }
 
     fn handle_call(&mut self, call: Call, sink: &mut Sink<'_>) {
@@ -166,16 +168,22 @@ impl RegisterService {
             Ok(Operation::Put { key, value }) => (key, JobKind::Put { value }),
             Ok(Operation::CompareAndSet {
                 key,
-                expected,
+                expected: expected_version,
                 value,
-            }) => (key, JobKind::CompareAndSet { expected, value }),
+            }) => (
+                key,
+                JobKind::CompareAndSet {
+                    expected: expected_version,
+                    value,
+                },
+            ),
         };
         let value_bytes = kind.value().len();
         if value_bytes > self.limits.value_bytes_max {
             return reject(Refusal::TooLarge);
         }
         if exceeds_pending_bytes(value_bytes, self.pending_bytes)
-            || self.calls.len() >= self.limits.calls_max
+            || self.pending_calls.len() >= self.limits.calls_max
         {
             return reject(Refusal::Busy);
         }
@@ -183,7 +191,8 @@ impl RegisterService {
             client: call.client,
             sequence: call.sequence,
         };
-        self.calls.insert(call.id, (key.clone(), value_bytes));
+        self.pending_calls
+            .insert(call.id, (key.clone(), value_bytes));
         self.pending_bytes += value_bytes;
         let job = Job {
             id: call.id,
@@ -342,7 +351,7 @@ impl RegisterService {
 
     /// Stops tracking a completed or abandoned call. Returns its key.
     fn remove_call(&mut self, id: CallId) -> Option<Key> {
-        let (key, value_bytes) = self.calls.remove(&id)?;
+        let (key, value_bytes) = self.pending_calls.remove(&id)?;
         self.pending_bytes -= value_bytes;
         Some(key)
     }
@@ -386,13 +395,13 @@ impl RegisterService {
             Event::Superseded {
                 token,
                 instance,
-                offered,
+                offered: was_offered,
                 ..
             } => {
                 self.cache.invalidate(&instance.key);
                 if let Some((key, mut in_flight)) = self.take_in_flight(token) {
                     for job in &mut in_flight.jobs {
-                        job.unresolved_version = offered
+                        job.unresolved_version = was_offered
                             .then_some(instance.version)
                             .or(job.unresolved_version);
                     }
@@ -497,12 +506,12 @@ impl RegisterService {
                 self.respond_with_outcome(job.id, &outcome, sink);
             }
             JobKind::CompareAndSet {
-                expected,
+                expected: expected_version,
                 value: own_value,
-            } if *expected != version => {
+            } if *expected_version != version => {
                 // A call that is retried after a late or lost response may find its own write. The
                 // addition is checked because the client may have passed the maximum version.
-                let target_version = expected.0.checked_add(1).map(Version);
+                let target_version = expected_version.0.checked_add(1).map(Version);
                 let is_own_write = |target_version| {
                     let is_newest = version == target_version;
                     Envelope::proposal_outcome(value, version, target_version, job.identity, None)

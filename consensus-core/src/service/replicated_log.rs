@@ -45,6 +45,7 @@ use stored::StoredState;
 /// Splits a command in the log into its client, sequence number and body. Returns `None` if the
 /// bytes are not a valid command.
 #[must_use]
+#[doc(alias = "decode_command")]
 pub fn asked(command: &[u8]) -> Option<(ClientId, Sequence, &[u8])> {
     envelope::decode(command)
 }
@@ -68,19 +69,19 @@ pub struct LogService<S> {
     stored_state: StoredState,
     /// The last command of the state that this node found when it started, which the log must
     /// reach. Zero once a snapshot has replaced that state.
-    applied_at_start: Index,
+    applied_index_at_start: Index,
     /// Set once `stored_state` has turned out to describe another log.
     failure: Option<String>,
     sessions: Sessions,
     limits: Limits,
-    applied: Index,
+    applied_index: Index,
     /// The command that the state machine is applying.
     applying: Option<Applying>,
     /// The last command of the state machine's current batch.
-    last_in_batch: Option<Applying>,
-    /// The epoch of the last applied entry. `members` is the membership as of that entry.
-    epoch: Epoch,
-    members: Membership,
+    last_command_in_batch: Option<Applying>,
+    /// The epoch of the last applied entry. `applied_membership` is the membership as of that entry.
+    applied_epoch: Epoch,
+    applied_membership: Membership,
     /// Bytes of commands applied since the last snapshot. `None` while a snapshot is being written.
     bytes_since_snapshot: Option<usize>,
     /// The size of the last snapshot, which determines a second threshold for `bytes_since_snapshot`.
@@ -107,7 +108,7 @@ pub struct LogService<S> {
     last_proposal_size: (usize, usize),
     /// Proposals with a known index, in log order.
     appended_proposals: VecDeque<AppendedProposal>,
-    in_flight: InFlightCalls,
+    in_flight_calls: InFlightCalls,
     /// Set while calls from before the last change of leader may still be waiting.
     stall_check: Option<StallCheck>,
     /// Reads whose read index is not yet known.
@@ -116,7 +117,7 @@ pub struct LogService<S> {
     confirmed_reads: BTreeMap<Index, Vec<(CallId, Bytes)>>,
     pending_call_count: usize,
     /// The newest known membership, and the operator's pending request.
-    manager: MembershipManager,
+    membership_manager: MembershipManager,
     /// The result of the command that was applied last.
     last_result: Vec<u8>,
     result_buffer: ResultBuffer,
@@ -131,16 +132,16 @@ impl<S: StateMachine + 'static> LogService<S> {
         Self {
             node,
             machine,
-            applied_at_start: stored_state.applied_index(),
+            applied_index_at_start: stored_state.applied_index(),
             stored_state,
             failure: None,
             sessions: Sessions::new(limits.sessions_max),
             limits,
-            applied: Index::ZERO,
+            applied_index: Index::ZERO,
             applying: None,
-            last_in_batch: None,
-            epoch: Epoch::ZERO,
-            members: Membership {
+            last_command_in_batch: None,
+            applied_epoch: Epoch::ZERO,
+            applied_membership: Membership {
                 voters: Vec::new(),
                 outgoing: Vec::new(),
                 learners: Vec::new(),
@@ -160,12 +161,12 @@ impl<S: StateMachine + 'static> LogService<S> {
             pending_proposals: BTreeMap::new(),
             last_proposal_size: (1, 0),
             appended_proposals: VecDeque::new(),
-            in_flight: InFlightCalls::default(),
+            in_flight_calls: InFlightCalls::default(),
             stall_check: None,
             unconfirmed_reads: BTreeMap::new(),
             confirmed_reads: BTreeMap::new(),
             pending_call_count: 0,
-            manager: MembershipManager::default(),
+            membership_manager: MembershipManager::default(),
             last_result: Vec::new(),
             result_buffer: ResultBuffer::default(),
         }
@@ -182,8 +183,9 @@ impl<S: StateMachine + 'static> LogService<S> {
     }
 
     /// The index of the last entry that this service has applied.
+    #[doc(alias = "applied_index")]
     pub const fn applied(&self) -> Index {
-        self.applied
+        self.applied_index
     }
 
     /// The session limit: the configured one, or that of the snapshot from which the service was
@@ -200,7 +202,7 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// sessions.
     pub fn set_sessions_max(&mut self, sessions_max: usize) {
         assert!(
-            self.applied == Index::ZERO,
+            self.applied_index == Index::ZERO,
             "the limit of sessions is the same for the whole log"
         );
         self.sessions = Sessions::new(sessions_max);
@@ -246,7 +248,7 @@ where
     }
 
     fn only_reads(&self, call: &Call) -> bool {
-        let is_query = || self.consult(|machine| machine.is_read(&call.body));
+        let is_query = || self.query_machine(|machine| machine.is_read(&call.body));
         // A query on which the application panics counts as a read; `call` rejects it.
         call.sequence != Sequence(0) && is_query().unwrap_or(true)
     }
@@ -256,7 +258,7 @@ where
             return out.answer(call.id, Answer::Refused(Refusal::TooLarge));
         }
         let is_read = |machine: &S| call.sequence != Sequence(0) && machine.is_read(&call.body);
-        let Some(is_query) = self.consult(is_read) else {
+        let Some(is_query) = self.query_machine(is_read) else {
             return out.answer(call.id, Answer::Refused(Refusal::Malformed));
         };
         if let Some(leader) = self.leader
@@ -286,7 +288,7 @@ where
             }
             machine.who_leads(&call.body, self.leader).map(Answer::Done)
         };
-        match self.consult(immediate_response) {
+        match self.query_machine(immediate_response) {
             Some(None) => {}
             Some(Some(response)) => return out.answer(call.id, response),
             None => return out.answer(call.id, Answer::Refused(Refusal::Malformed)),
@@ -294,7 +296,7 @@ where
         self.pending_call_count += 1;
         if is_query {
             self.read(call, out);
-        } else if !self.in_flight.attach_or_insert(now, &call) {
+        } else if !self.in_flight_calls.attach_or_insert(now, &call) {
             self.propose(&call, out);
         }
     }
@@ -304,24 +306,30 @@ where
             return;
         }
         match event {
-            Event::Committed(run) => self.apply(&run, out),
+            Event::Committed(entries) => self.apply(&entries, out),
             Event::Appended {
                 token,
-                first,
+                first: first_index,
                 epoch,
             } => {
-                self.on_appended(token, first, epoch, out);
+                self.on_appended(token, first_index, epoch, out);
                 // News of another leader does not wait for the disk, and can overtake this event.
                 if epoch < self.newest_epoch {
                     self.schedule_stall_check(now);
                 }
             }
-            Event::ReadReady { token, index } => {
+            Event::ReadReady {
+                token,
+                index: read_index,
+            } => {
                 // A read index covers everything that was committed before this node started.
-                if index < self.applied_at_start {
-                    self.fail_state_ahead_of_log(index);
+                if read_index < self.applied_index_at_start {
+                    self.fail_state_ahead_of_log(read_index);
                 } else if let Some(reads) = self.unconfirmed_reads.remove(&token) {
-                    self.confirmed_reads.entry(index).or_default().extend(reads);
+                    self.confirmed_reads
+                        .entry(read_index)
+                        .or_default()
+                        .extend(reads);
                     self.serve_ready_reads(out);
                 }
             }
@@ -332,16 +340,19 @@ where
                     self.newest_epoch
                 );
                 (self.leader, self.newest_epoch) = (leader, epoch);
-                self.in_flight.on_leader_change();
+                self.in_flight_calls.on_leader_change();
                 self.schedule_stall_check(now);
-                self.manager
-                    .on_leader_change(leader, (self.node, self.applied), out);
+                self.membership_manager.on_leader_change(
+                    leader,
+                    (self.node, self.applied_index),
+                    out,
+                );
             }
             Event::Rejected {
                 token: Some(token),
                 reason,
             } => {
-                if !self.manager.on_rejected(token, &reason, out) {
+                if !self.membership_manager.on_rejected(token, &reason, out) {
                     self.reject(token, &reason, out);
                 }
             }
@@ -349,10 +360,14 @@ where
             // that is not applied yet, and is adopted when that entry is applied.
             Event::MembersChanged { index, members } => {
                 if index == Index::ZERO {
-                    self.members = (*members).clone();
+                    self.applied_membership = (*members).clone();
                 }
-                self.manager
-                    .on_members_changed(index, *members, self.applied, out);
+                self.membership_manager.on_members_changed(
+                    index,
+                    *members,
+                    self.applied_index,
+                    out,
+                );
             }
             Event::SendSnapshot { manifest, .. } if manifest.id.is_checkpoint() => {
                 self.replace_checkpoint(now, manifest.index, out);
@@ -381,7 +396,7 @@ where
             return out.answer(id, Answer::Done(Manage::encode_leader(self.node)));
         }
         let token = self.new_token();
-        self.manager.submit(id, token, request, out);
+        self.membership_manager.submit(id, token, request, out);
     }
 
     fn next_wake(&self) -> Option<Time> {
@@ -393,11 +408,11 @@ where
     }
 
     fn abandon(&mut self, _now: Time, id: CallId, _out: &mut Outbox<P>) {
-        self.manager.abandon(id);
+        self.membership_manager.abandon(id);
     }
 
     fn applied(&self) -> Option<Index> {
-        Some(self.applied)
+        Some(self.applied_index)
     }
 
     fn applying(&self) -> Option<Applying> {
@@ -424,7 +439,7 @@ where
 
     fn compaction(&self) -> Option<Compaction> {
         let (state_bytes, growth_bytes) = match self.checkpoints.last_checkpoint_bytes {
-            Some(bytes) => (bytes, 0),
+            Some(checkpoint_bytes) => (checkpoint_bytes, 0),
             None => (self.last_snapshot_bytes, self.growth_bytes),
         };
         (self.limits.snapshot_bytes > 0).then_some(Compaction::Snapshot {
@@ -446,10 +461,10 @@ where
         match report {
             SnapshotReport::Kept(manifest) => {
                 assert!(
-                    manifest.index <= self.applied,
+                    manifest.index <= self.applied_index,
                     "a snapshot at {} was taken of a state at {}",
                     manifest.index,
-                    self.applied
+                    self.applied_index
                 );
                 self.growth_bytes -= core::mem::take(&mut self.growth_bytes_in_snapshot);
                 self.last_snapshot_bytes = manifest.size;
@@ -477,10 +492,10 @@ where
             }
             SnapshotReport::Opened { manifest, chunks } => {
                 assert!(
-                    manifest.index >= self.applied,
+                    manifest.index >= self.applied_index,
                     "the snapshot at {} would undo the commands up to {}",
                     manifest.index,
-                    self.applied
+                    self.applied_index
                 );
                 let restore_result = self.restore(chunks, out);
                 if self.failure.is_some() {
@@ -490,15 +505,16 @@ where
                     panic!("the snapshot at {} is damaged: {reason}", manifest.index);
                 }
                 assert!(
-                    self.applied == manifest.index,
+                    self.applied_index == manifest.index,
                     "the snapshot at {} says that it is at {}",
                     manifest.index,
-                    self.applied
+                    self.applied_index
                 );
                 self.last_snapshot_bytes = manifest.size;
                 (self.growth_bytes, self.growth_bytes_in_snapshot) = (0, 0);
-                (self.epoch, self.members) = (manifest.epoch, manifest.newest().1.clone());
-                self.manager.on_applied(self.applied, out);
+                (self.applied_epoch, self.applied_membership) =
+                    (manifest.epoch, manifest.newest().1.clone());
+                self.membership_manager.on_applied(self.applied_index, out);
             }
         }
     }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 struct PendingCall {
     id: CallId,
     /// The size of the transaction's work.
-    bytes: usize,
+    work_bytes: usize,
     transaction: Option<Transaction>,
 }
 
@@ -24,7 +24,7 @@ pub(super) struct PendingCalls {
     calls: SequenceMap<u64, PendingCall>,
     /// The sum of their sizes. Abandoned calls are not counted, because a coordinator that moves to
     /// another machine never reports their outcome.
-    bytes: usize,
+    total_work_bytes: usize,
 }
 
 impl PendingCalls {
@@ -34,7 +34,7 @@ impl PendingCalls {
             calls_max,
             last_token: 0,
             calls: SequenceMap::new(),
-            bytes: 0,
+            total_work_bytes: 0,
         }
     }
 
@@ -42,7 +42,9 @@ impl PendingCalls {
     /// would exceed the limit on calls or bytes.
     pub(super) fn try_insert(&mut self, id: CallId, work: &[(NodeId, Bytes)]) -> Option<Token> {
         let work_bytes: usize = work.iter().map(|(_, work)| work.len()).sum();
-        if exceeds_pending_bytes(work_bytes, self.bytes) || self.calls.len() >= self.calls_max {
+        if exceeds_pending_bytes(work_bytes, self.total_work_bytes)
+            || self.calls.len() >= self.calls_max
+        {
             return None;
         }
         let token = self.new_token();
@@ -50,11 +52,11 @@ impl PendingCalls {
             token.0,
             PendingCall {
                 id,
-                bytes: work_bytes,
+                work_bytes,
                 transaction: None,
             },
         );
-        self.bytes += work_bytes;
+        self.total_work_bytes += work_bytes;
         Some(token)
     }
 
@@ -91,7 +93,7 @@ impl PendingCalls {
         out: &mut Outbox<P>,
     ) {
         if token == COORDINATOR_MOVED {
-            self.bytes = 0;
+            self.total_work_bytes = 0;
             for call in core::mem::take(&mut self.calls).values() {
                 out.answer(call.id, Answer::Unknown);
             }
@@ -115,7 +117,7 @@ impl PendingCalls {
 
     fn remove(&mut self, token: Token) -> Option<PendingCall> {
         let call = self.calls.remove(&token.0)?;
-        self.bytes -= call.bytes;
+        self.total_work_bytes -= call.work_bytes;
         Some(call)
     }
 }

@@ -49,15 +49,15 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         group_option_names.chain(commit_option_names).collect()
     }
 
-    fn supersedes(newer: &Self::Message, delayed: &Self::Message) -> bool {
-        match (newer, delayed) {
+    fn supersedes(newer_message: &Self::Message, delayed_message: &Self::Message) -> bool {
+        match (newer_message, delayed_message) {
             (
                 Message::Replica { shard, message },
                 Message::Replica {
                     shard: delayed_shard,
-                    message: delayed,
+                    message: delayed_message,
                 },
-            ) => shard == delayed_shard && message.supersedes(delayed, G::supersedes),
+            ) => shard == delayed_shard && message.supersedes(delayed_message, G::supersedes),
             _ => false,
         }
     }
@@ -149,8 +149,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
 
     fn rosters_version(&self) -> u64 {
         let replicas = self.shards.values().map(|shard| shard.protocol.replica());
-        replicas.fold(0, |sum, replica| {
-            sum.wrapping_add(replica.rosters_version())
+        replicas.fold(0, |version_sum, replica| {
+            version_sum.wrapping_add(replica.rosters_version())
         })
     }
 

@@ -41,7 +41,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         };
         let (mut index_sum, mut all_lack_disk_id) = (0, true);
         for host in self.shards.values() {
-            let Some((members, index, _)) = host.protocol.members() else {
+            let Some((members, membership_index, _)) = host.protocol.members() else {
                 return;
             };
             let listed_disk = members.find(self.config.node).map(|member| member.disk);
@@ -50,16 +50,20 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 return;
             }
             all_lack_disk_id &= listed_disk == Some(DiskId::default());
-            index_sum += index.0;
+            index_sum += membership_index.0;
         }
         if !all_lack_disk_id || Some(Index(index_sum)) < disk.unnamed_from() {
             return;
         }
         self.unresolved_disk = None;
         for host in self.shards.values_mut() {
-            let index = host.protocol.members().map(|(_, index, _)| index);
-            let index = index.unwrap_or_default().max(Index(1));
-            host.protocol.set_own_disk(disk.or_unnamed_from(index));
+            let membership_index = host
+                .protocol
+                .members()
+                .map(|(_, membership_index, _)| membership_index);
+            let membership_index = membership_index.unwrap_or_default().max(Index(1));
+            host.protocol
+                .set_own_disk(disk.or_unnamed_from(membership_index));
         }
     }
 

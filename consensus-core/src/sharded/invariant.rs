@@ -14,16 +14,16 @@ use alloc::vec::Vec;
 
 /// Checks a whole cluster.
 pub struct ShardedInvariants<G: LogAlgorithm, C: CommitAlgorithm> {
-    shards: SortedMap<NodeId, HostInvariants<G, C>>,
-    commit: C::Invariants,
+    shard_invariants: SortedMap<NodeId, HostInvariants<G, C>>,
+    commit_invariants: C::Invariants,
     check_counts: Vec<u64>,
 }
 
 impl<G: LogAlgorithm, C: CommitAlgorithm> Clone for ShardedInvariants<G, C> {
     fn clone(&self) -> Self {
         Self {
-            shards: self.shards.clone(),
-            commit: self.commit.clone(),
+            shard_invariants: self.shard_invariants.clone(),
+            commit_invariants: self.commit_invariants.clone(),
             check_counts: self.check_counts.clone(),
         }
     }
@@ -34,7 +34,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> ShardedInvariants<G, C> {
         self.check_counts.clear();
         self.check_counts
             .resize(PropertyNames::<G, C>::ALL.len(), 0);
-        for invariants in self.shards.values() {
+        for invariants in self.shard_invariants.values() {
             let (shard_counts, group_counts) = (invariants.check_counts, invariants.group.judged());
             let group_offset = self.check_counts.len() - group_counts.len();
             let shard_counts = (0..).zip(shard_counts.iter());
@@ -43,7 +43,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> ShardedInvariants<G, C> {
                 self.check_counts[property_index] += count;
             }
         }
-        for (property_index, count) in (2..).zip(self.commit.judged()) {
+        for (property_index, count) in (2..).zip(self.commit_invariants.judged()) {
             self.check_counts[property_index] += count;
         }
     }
@@ -54,11 +54,11 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Invariants<Sharded<G, C>> for ShardedI
 
     fn new(config: &Config<G, C>) -> Self {
         let group_configs = config.group_configs.iter();
-        let shards = group_configs
+        let shard_invariants = group_configs
             .map(|(shard, group_config)| (*shard, HostInvariants::new(group_config, *shard)));
         let mut invariants = Self {
-            shards: shards.collect(),
-            commit: C::Invariants::new(&config.commit),
+            shard_invariants: shard_invariants.collect(),
+            commit_invariants: C::Invariants::new(&config.commit),
             check_counts: Vec::new(),
         };
         invariants.update_check_counts();
@@ -71,7 +71,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Invariants<Sharded<G, C>> for ShardedI
         record: &<Sharded<G, C> as Protocol>::Record,
     ) -> Result<(), Violation> {
         let Record { shard, record, .. } = record;
-        match (self.shards.get_mut(shard), record) {
+        match (self.shard_invariants.get_mut(shard), record) {
             (Some(invariants), replicated::Record::Group(record)) => {
                 invariants.group.durable(node, record)
             }
@@ -86,13 +86,15 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Invariants<Sharded<G, C>> for ShardedI
         message: &<Sharded<G, C> as Protocol>::Message,
     ) -> Result<(), Violation> {
         match message {
-            Message::Replica { shard, message } => match (self.shards.get_mut(shard), message) {
-                (Some(invariants), replicated::Message::Group(message)) => {
-                    invariants.group.sent(node, message)
+            Message::Replica { shard, message } => {
+                match (self.shard_invariants.get_mut(shard), message) {
+                    (Some(invariants), replicated::Message::Group(message)) => {
+                        invariants.group.sent(node, message)
+                    }
+                    _ => Ok(()),
                 }
-                _ => Ok(()),
-            },
-            Message::Node { from, message, .. } => self.commit.sent(*from, message),
+            }
+            Message::Node { from, message, .. } => self.commit_invariants.sent(*from, message),
             Message::Ask { .. } | Message::Answer { .. } => Ok(()),
             // Check a message when it is first sent, not again when it is relayed.
             Message::Relayed { from, message, .. } if *from == node => self.sent(node, message),
@@ -102,7 +104,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Invariants<Sharded<G, C>> for ShardedI
 
     fn told(&mut self, _: NodeId, event: &Event) -> Result<(), Violation> {
         match event {
-            Event::Node { shard, event, .. } => self.commit.told(*shard, event),
+            Event::Node { shard, event, .. } => self.commit_invariants.told(*shard, event),
             Event::Hosting { .. }
             | Event::Begun { .. }
             | Event::Members { .. }
@@ -114,8 +116,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Invariants<Sharded<G, C>> for ShardedI
 
     fn stepped(&mut self, node: NodeId, state: &Sharded<G, C>) -> Result<(), Violation> {
         for (shard, host) in &state.shards {
-            if let Some(invariants) = self.shards.get_mut(shard) {
-                invariants.stepped(node, &host.protocol, &mut self.commit)?;
+            if let Some(invariants) = self.shard_invariants.get_mut(shard) {
+                invariants.stepped(node, &host.protocol, &mut self.commit_invariants)?;
             }
         }
         self.update_check_counts();
@@ -123,7 +125,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Invariants<Sharded<G, C>> for ShardedI
     }
 
     fn disk_replaced(&mut self, node: NodeId) {
-        for invariants in self.shards.values_mut() {
+        for invariants in self.shard_invariants.values_mut() {
             invariants.group.disk_replaced(node);
         }
     }

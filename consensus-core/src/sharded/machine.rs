@@ -37,7 +37,7 @@ pub struct Sharded<G: LogAlgorithm, C: CommitAlgorithm> {
     pub(super) routes: SortedMap<NodeId, Route>,
     /// How messages travel to the other machines.
     pub(super) reachability: SortedMap<NodeId, Reachability>,
-    pinning: PinnedLogTracker,
+    pinned_log_tracker: PinnedLogTracker,
     /// The factor by which the groups' timeouts are scaled: see [`Self::update_timeout_factor`].
     timeout_factor: f64,
     /// The application waits for this machine to transfer all its leaderships.
@@ -71,12 +71,15 @@ pub struct ShardStatus<G, C> {
     /// The shard.
     pub shard: NodeId,
     /// The machine's replica.
+    #[doc(alias = "replica_status")]
     pub group: G,
     /// The newest known incarnation of the shard's node.
+    #[doc(alias = "incarnation")]
     pub run: Boot,
     /// The shard's node, if it runs here.
     pub node: Option<C>,
     /// The number of records of the shard's node that are kept here.
+    #[doc(alias = "record_count")]
     pub records: usize,
 }
 
@@ -137,9 +140,9 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
         records: impl IntoIterator<Item = (Lsn, Self::Record)>,
     ) -> Result<Self, RecoverError> {
         let mut records_by_shard: SortedMap<NodeId, Vec<_>> = SortedMap::new();
-        let (mut last_lsn, mut pinning) = (Lsn::ZERO, PinnedLogTracker::default());
+        let (mut last_lsn, mut pinned_log_tracker) = (Lsn::ZERO, PinnedLogTracker::default());
         for (lsn, record) in records {
-            pinning.count_record::<G, _>(lsn, &record);
+            pinned_log_tracker.count_record::<G, _>(lsn, &record);
             let Record {
                 shard,
                 shards: shard_count,
@@ -176,7 +179,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
             reported_memberships: SortedMap::new(),
             routes: SortedMap::new(),
             reachability: SortedMap::new(),
-            pinning,
+            pinned_log_tracker,
             timeout_factor: 1.0,
             is_transfer_pending: false,
             unresolved_disk: None,
@@ -194,7 +197,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
                 self.step_shard(now, shard, Input::Timer(timer), effects);
             }
             Input::Durable(lsn) => {
-                self.pinning.count_sync();
+                self.pinned_log_tracker.count_sync();
                 for host in self.shards.values_mut() {
                     host.effects.durable_lsn = lsn;
                 }
@@ -203,7 +206,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
             Input::Unreachable(node) => {
                 self.step_all_shards(now, &Input::Unreachable(node), effects)
             }
-            Input::Reclaim(before) => self.reclaim(now, before, effects),
+            Input::Reclaim(before_lsn) => self.reclaim(now, before_lsn, effects),
         }
     }
 
@@ -243,7 +246,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
         }
         let first_lsn = effects.last_lsn.0 + 1 - effects.records.len() as u64;
         for (record, lsn) in effects.records.iter().zip(first_lsn..) {
-            self.pinning.count_record::<G, _>(Lsn(lsn), record);
+            self.pinned_log_tracker
+                .count_record::<G, _>(Lsn(lsn), record);
         }
         self.update_timeout_factor();
         self.resolve_own_disk();
@@ -342,17 +346,20 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         self.shards.keys().nth(*cursor - 1).copied()
     }
 
-    fn reclaim(&mut self, now: Time, before: Lsn, effects: &mut Effects<Self>) {
+    fn reclaim(&mut self, now: Time, before_lsn: Lsn, effects: &mut Effects<Self>) {
         let hosts = self.shards.values();
         let total_bytes = hosts.map(|host| host.protocol.snapshot_bytes()).sum();
         let shard_count = self.shards.len();
         for (shard, host) in &mut self.shards {
             let snapshot_bytes = host.protocol.snapshot_bytes();
-            host.protocol.may_rewrite_snapshot =
-                self.pinning
-                    .justifies_snapshot(*shard, snapshot_bytes, shard_count, total_bytes);
+            host.protocol.may_rewrite_snapshot = self.pinned_log_tracker.justifies_snapshot(
+                *shard,
+                snapshot_bytes,
+                shard_count,
+                total_bytes,
+            );
         }
-        self.step_all_shards(now, &Input::Reclaim(before), effects);
+        self.step_all_shards(now, &Input::Reclaim(before_lsn), effects);
     }
 
     /// The leader of the first local shard that has one. `None` if this machine leads any shard.
@@ -368,7 +375,11 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         let Some(host) = self.shards.get_mut(&shard) else {
             return;
         };
-        host.forward_events(effects, |(run, event)| Event::Node { shard, run, event });
+        host.forward_events(effects, |(incarnation, event)| Event::Node {
+            shard,
+            run: incarnation,
+            event,
+        });
         if !host.has_messages() {
             return;
         }
@@ -376,11 +387,14 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         host.swap_messages(&mut outgoing);
         outgoing.forward_messages(effects, |to, message, send| match message {
             // The shard's node addresses shards, which must be resolved to machines.
-            replicated::Message::FromHosted { run, message } if to != shard => {
+            replicated::Message::FromHosted {
+                run: incarnation,
+                message,
+            } if to != shard => {
                 let from = shard;
                 let message = Message::Node {
                     from,
-                    run,
+                    run: incarnation,
                     to,
                     message,
                 };
@@ -396,16 +410,25 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
 
     fn report_members(&mut self, shard: NodeId, effects: &mut Effects<Self>) {
         let host = self.shards.get(&shard);
-        if let Some((members, index, is_settled)) = host.and_then(|host| host.protocol.members())
-            && self.reported_memberships.insert(shard, (index, is_settled))
-                != Some((index, is_settled))
+        if let Some((members, membership_index, is_settled)) =
+            host.and_then(|host| host.protocol.members())
+            && self
+                .reported_memberships
+                .insert(shard, (membership_index, is_settled))
+                != Some((membership_index, is_settled))
         {
-            let group = Box::new(Group {
-                index,
+            let membership = Box::new(Group {
+                index: membership_index,
                 members: members.clone(),
                 is_settled,
             });
-            effects.emit_early(Event::Members { shard, group }, NO_RECORD);
+            effects.emit_early(
+                Event::Members {
+                    shard,
+                    group: membership,
+                },
+                NO_RECORD,
+            );
         }
     }
 
@@ -436,12 +459,12 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         match request {
             Request::Node {
                 shard,
-                run,
+                run: incarnation,
                 request,
             } => {
                 // Drop requests from the resource of an earlier incarnation.
                 if let Some(host) = self.shards.get_mut(&shard)
-                    && host.protocol.hosted_incarnation() == Some(run)
+                    && host.protocol.hosted_incarnation() == Some(incarnation)
                 {
                     host.protocol.step_hosted(now, Input::Request(request));
                 }
@@ -455,18 +478,19 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             }
             Request::ChangeMembers {
                 shard,
-                since,
+                since: expected_membership_index,
                 change,
             } => {
                 if let Some(host) = self.shards.get_mut(&shard) {
-                    host.protocol.change_members(since, *change);
+                    host.protocol
+                        .change_members(expected_membership_index, *change);
                 }
             }
             Request::Ask { shard, id, body } => {
-                let run = self.route(shard).0.incarnation;
+                let incarnation = self.route(shard).0.incarnation;
                 let message = Message::Ask {
                     shard,
-                    run,
+                    run: incarnation,
                     id,
                     body,
                 };
@@ -479,13 +503,13 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 id,
                 body,
             } => {
-                let Some(run) = self.hosted_incarnations.get(&shard).copied() else {
+                let Some(incarnation) = self.hosted_incarnations.get(&shard).copied() else {
                     return;
                 };
                 let body = Some(body);
                 let message = Message::Answer {
                     shard,
-                    run,
+                    run: incarnation,
                     id,
                     body,
                 };

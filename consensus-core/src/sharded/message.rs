@@ -20,6 +20,7 @@ pub enum Message<G, C> {
         /// The shard that sends it.
         from: NodeId,
         /// The incarnation of the sending node.
+        #[doc(alias = "incarnation")]
         run: Boot,
         /// The receiving shard.
         to: NodeId,
@@ -27,11 +28,13 @@ pub enum Message<G, C> {
         message: C,
     },
     /// A request from one machine's application to the application that hosts a shard.
+    #[doc(alias = "ShardCall")]
     Ask {
         /// The shard.
         shard: NodeId,
         /// The newest incarnation that the sender knows. Any other incarnation ignores the request,
         /// because it could mistake a delayed request for a new one.
+        #[doc(alias = "incarnation")]
         run: Boot,
         /// The request ID, which the reply echoes.
         id: u64,
@@ -39,10 +42,12 @@ pub enum Message<G, C> {
         body: Bytes,
     },
     /// The reply to an `Ask`.
+    #[doc(alias = "ShardReply")]
     Answer {
         /// The replying shard.
         shard: NodeId,
         /// Its incarnation.
+        #[doc(alias = "incarnation")]
         run: Boot,
         /// The request ID.
         id: u64,
@@ -57,6 +62,7 @@ pub enum Message<G, C> {
         /// The recipient. `None` means the host of the shard's node, which the relay may know.
         to: Option<NodeId>,
         /// Whether the sender receives no direct messages from the recipient.
+        #[doc(alias = "receives_no_direct_messages")]
         is_deaf: bool,
         /// The message.
         message: Box<Self>,
@@ -69,6 +75,7 @@ pub struct Record<G, C> {
     /// The shard.
     pub shard: NodeId,
     /// The number of shards. A restart with a different number would map keys to the wrong shards.
+    #[doc(alias = "shard_count")]
     pub shards: u32,
     /// The record.
     pub record: replicated::Record<G, C>,
@@ -122,37 +129,37 @@ impl<G: Wire, C: Wire> Wire for Message<G, C> {
             }
             Self::Node {
                 from,
-                run,
+                run: incarnation,
                 to,
                 message,
             } => {
                 out.push(2);
                 from.put(out);
-                run.put(out);
+                incarnation.put(out);
                 to.put(out);
                 message.encode(out);
             }
             Self::Ask {
                 shard,
-                run,
+                run: incarnation,
                 id,
                 body,
             } => {
                 out.push(3);
                 shard.put(out);
-                run.put(out);
+                incarnation.put(out);
                 id.put(out);
                 body.put(out);
             }
             Self::Answer {
                 shard,
-                run,
+                run: incarnation,
                 id,
                 body,
             } => {
                 out.push(4);
                 shard.put(out);
-                run.put(out);
+                incarnation.put(out);
                 id.put(out);
                 body.put(out);
             }
@@ -207,9 +214,9 @@ impl<G: Wire, C: Wire> Wire for Message<G, C> {
             KIND_RELAYED => {
                 let (from, to) = (Field::take(&mut input)?, Field::take(&mut input)?);
                 let is_deaf = Field::take(&mut input)?;
-                let message = input.rest();
+                let inner_bytes = input.rest();
                 // Reject nesting, with which a peer could cause unbounded recursion.
-                if let Some(kind) = message
+                if let Some(kind) = inner_bytes
                     .first()
                     .copied()
                     .filter(|kind| *kind == KIND_RELAYED)
@@ -224,7 +231,7 @@ impl<G: Wire, C: Wire> Wire for Message<G, C> {
                     from,
                     to,
                     is_deaf,
-                    message: Box::new(Self::decode(message)?),
+                    message: Box::new(Self::decode(inner_bytes)?),
                 })
             }
             kind => Err(DecodeError::UnknownKind {

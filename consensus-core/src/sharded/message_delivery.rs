@@ -87,22 +87,22 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     pub(super) fn receive(
         &mut self,
         now: Time,
-        machine: NodeId,
+        sender_machine: NodeId,
         message: <Self as Protocol>::Message,
         effects: &mut Effects<Self>,
     ) {
         self.reachability
-            .entry(machine)
+            .entry(sender_machine)
             .or_default()
             .on_direct_message(now);
         let Message::Relayed {
             from,
             to,
-            is_deaf,
+            is_deaf: receives_no_direct_messages,
             message,
         } = message
         else {
-            return self.handle_message(now, machine, message, effects);
+            return self.handle_message(now, sender_machine, message, effects);
         };
         let shard = match &*message {
             Message::Ask { shard, .. } | Message::Answer { shard, .. } => *shard,
@@ -121,27 +121,27 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         };
         if to == Some(self.config.node) {
             let reachability = self.reachability.entry(from).or_default();
-            if from != machine {
-                reachability.on_relayed_message(now, machine, is_deaf);
+            if from != sender_machine {
+                reachability.on_relayed_message(now, sender_machine, receives_no_direct_messages);
             }
             self.handle_message(now, from, *message, effects);
-        } else if let Some(next_hop) = to.filter(|to| from == machine && *to != from) {
+        } else if let Some(next_hop) = to.filter(|to| from == sender_machine && *to != from) {
             // Relay only once, or machines that disagree about the leader would forward it forever.
             let message = Message::Relayed {
                 from,
                 to,
-                is_deaf,
+                is_deaf: receives_no_direct_messages,
                 message,
             };
             effects.send_early(next_hop, message, NO_RECORD);
         }
     }
 
-    /// Handles a message from `machine` that is addressed to this one.
+    /// Handles a message from `sender_machine` that is addressed to this one.
     fn handle_message(
         &mut self,
         now: Time,
-        machine: NodeId,
+        sender_machine: NodeId,
         message: <Self as Protocol>::Message,
         effects: &mut Effects<Self>,
     ) {
@@ -153,43 +153,45 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 ..
             } => {}
             Message::Replica { shard, message } => {
-                let from = machine;
+                let from = sender_machine;
                 self.step_shard(now, shard, Input::Receive { from, message }, effects);
             }
             Message::Node {
                 from,
-                run,
+                run: incarnation,
                 to,
                 message,
             } => {
                 // Accept a shard's messages only from machines that replicate it.
-                if !self.config.placement.has_replica(machine, from) {
+                if !self.config.placement.has_replica(sender_machine, from) {
                     return;
                 }
                 self.routes
                     .entry(from)
                     .or_default()
-                    .on_message(run, machine);
+                    .on_message(incarnation, sender_machine);
                 let message = replicated::Message::ToHosted(message);
                 self.step_shard(now, to, Input::Receive { from, message }, effects);
             }
             Message::Ask {
                 shard,
-                run,
-                id,
-                body,
-            } => self.on_shard_request(now, machine, (shard, run), id, body, effects),
-            Message::Answer {
-                shard,
-                run,
+                run: incarnation,
                 id,
                 body,
             } => {
-                if self.config.placement.has_replica(machine, shard) {
+                self.on_shard_request(now, sender_machine, (shard, incarnation), id, body, effects)
+            }
+            Message::Answer {
+                shard,
+                run: incarnation,
+                id,
+                body,
+            } => {
+                if self.config.placement.has_replica(sender_machine, shard) {
                     self.routes
                         .entry(shard)
                         .or_default()
-                        .on_message(run, machine);
+                        .on_message(incarnation, sender_machine);
                     effects.emit_early(Event::Answered { id, body }, NO_RECORD);
                 }
             }
@@ -199,7 +201,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     fn on_shard_request(
         &mut self,
         now: Time,
-        machine: NodeId,
+        sender_machine: NodeId,
         (shard, incarnation): (NodeId, Boot),
         id: u64,
         body: Bytes,
@@ -209,7 +211,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             return;
         };
         if incarnation == hosted_incarnation {
-            let from = machine;
+            let from = sender_machine;
             let event = Event::Asked {
                 from,
                 shard,
@@ -225,7 +227,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 id,
                 body,
             };
-            self.send(now, machine, message, effects);
+            self.send(now, sender_machine, message, effects);
         }
     }
 

@@ -10,7 +10,7 @@ use alloc::{
 pub(super) struct Placement {
     pub(super) machines: Members,
     pub(super) shards: Members,
-    replicas: SortedMap<NodeId, Members>,
+    replicas_by_shard: SortedMap<NodeId, Members>,
 }
 
 impl Placement {
@@ -35,7 +35,7 @@ impl Placement {
         }
         let shards =
             Members::new((1..=shard_count).map(NodeId)).map_err(|e| format!("shards: {e}"))?;
-        let mut replicas = SortedMap::new();
+        let mut replicas_by_shard = SortedMap::new();
         for shard in shards.iter() {
             // Round robin: the replicas of shard n are on `replica_count` consecutive machines, starting at
             // the n-th and wrapping around.
@@ -43,25 +43,25 @@ impl Placement {
             let shard_members = machines.iter().chain(machines.iter());
             let shard_members =
                 Members::new(shard_members.skip(first_machine_index).take(replica_count));
-            replicas.insert(shard, shard_members.map_err(|e| e.to_string())?);
+            replicas_by_shard.insert(shard, shard_members.map_err(|e| e.to_string())?);
         }
         Ok(Self {
             machines,
             shards,
-            replicas,
+            replicas_by_shard,
         })
     }
 
     /// Every shard, with the machines that hold its replicas.
     pub(super) fn groups(&self) -> impl Iterator<Item = (NodeId, &Members)> {
-        self.replicas
+        self.replicas_by_shard
             .iter()
             .map(|(shard, members)| (*shard, members))
     }
 
     /// The machines with a replica of `shard`.
     pub(super) fn machines_of(&self, shard: NodeId) -> impl Iterator<Item = NodeId> {
-        self.replicas
+        self.replicas_by_shard
             .get(&shard)
             .into_iter()
             .flat_map(Members::iter)
@@ -74,7 +74,7 @@ impl Placement {
     }
 
     pub(super) fn has_replica(&self, machine: NodeId, shard: NodeId) -> bool {
-        let members = self.replicas.get(&shard);
+        let members = self.replicas_by_shard.get(&shard);
         members.is_some_and(|members| members.contains(machine))
     }
 }

@@ -81,71 +81,74 @@ mod tests {
 
     const RELAY: NodeId = NodeId(3);
 
-    fn at(millis: u64) -> Time {
+    fn time_at_ms(millis: u64) -> Time {
         Time::ZERO + Duration::from_millis(millis)
     }
 
     #[test]
     fn a_relay_is_used_while_either_direction_is_down() {
         let mut reachability = Reachability::default();
-        reachability.on_direct_message(at(0));
-        assert_eq!(reachability.relay(at(0)), None);
+        reachability.on_direct_message(time_at_ms(0));
+        assert_eq!(reachability.relay(time_at_ms(0)), None);
         // The peer reports that it receives nothing, but its own messages arrive.
-        reachability.on_relayed_message(at(10), RELAY, true);
-        reachability.on_direct_message(at(20));
-        assert_eq!(reachability.relay(at(20)), Some(RELAY));
+        reachability.on_relayed_message(time_at_ms(10), RELAY, true);
+        reachability.on_direct_message(time_at_ms(20));
+        assert_eq!(reachability.relay(time_at_ms(20)), Some(RELAY));
         // The link has recovered: the peer no longer asks for the relay.
-        reachability.on_relayed_message(at(400), RELAY, false);
-        reachability.on_direct_message(at(10_011));
-        assert_eq!(reachability.relay(at(10_011)), None);
+        reachability.on_relayed_message(time_at_ms(400), RELAY, false);
+        reachability.on_direct_message(time_at_ms(10_011));
+        assert_eq!(reachability.relay(time_at_ms(10_011)), None);
         // Nothing arrives directly.
-        reachability.on_relayed_message(at(12_000), RELAY, false);
-        assert_eq!(reachability.relay(at(99_000)), Some(RELAY));
-        reachability.on_direct_message(at(99_001));
-        assert_eq!(reachability.relay(at(99_001)), None);
+        reachability.on_relayed_message(time_at_ms(12_000), RELAY, false);
+        assert_eq!(reachability.relay(time_at_ms(99_000)), Some(RELAY));
+        reachability.on_direct_message(time_at_ms(99_001));
+        assert_eq!(reachability.relay(time_at_ms(99_001)), None);
     }
 
     /// By the time the first relayed message arrives, the peer has tried the direct link for
     /// `LINK_SILENCE_TIMEOUT`.
     #[test]
     fn a_relay_request_marks_a_silent_link_as_down_immediately() {
-        for last_direct_at in [None, Some(at(2_000))] {
+        for last_direct_at in [None, Some(time_at_ms(2_000))] {
             let mut reachability = Reachability {
                 last_direct_at,
                 ..Reachability::default()
             };
-            reachability.on_relayed_message(at(3_000), RELAY, false);
-            assert!(!reachability.is_silent(at(3_000)), "it may have come first");
-            reachability.on_relayed_message(at(3_001), RELAY, true);
-            assert!(reachability.is_silent(at(3_001)));
-            reachability.on_direct_message(at(3_002));
-            assert!(!reachability.is_silent(at(3_002)));
+            reachability.on_relayed_message(time_at_ms(3_000), RELAY, false);
+            assert!(
+                !reachability.is_silent(time_at_ms(3_000)),
+                "it may have come first"
+            );
+            reachability.on_relayed_message(time_at_ms(3_001), RELAY, true);
+            assert!(reachability.is_silent(time_at_ms(3_001)));
+            reachability.on_direct_message(time_at_ms(3_002));
+            assert!(!reachability.is_silent(time_at_ms(3_002)));
         }
     }
 
     /// Nothing is sent between transactions, so no heartbeat shows that the link is up.
     #[test]
     fn relaying_stops_between_machines_with_sporadic_traffic() {
-        let mut machines = [Reachability::default(); 2];
-        for machine in &mut machines {
-            machine.on_direct_message(at(0));
-            machine.on_relayed_message(at(1), RELAY, true);
+        let mut links = [Reachability::default(); 2];
+        for link in &mut links {
+            link.on_direct_message(time_at_ms(0));
+            link.on_relayed_message(time_at_ms(1), RELAY, true);
         }
         for round in 1..=5 {
-            let now = at(round * 3_000);
+            let now = time_at_ms(round * 3_000);
             for (from, to) in [(0, 1), (1, 0)] {
-                let peer_needs_relay = machines[from].is_silent(now);
-                if let Some(relay) = machines[from].relay(now) {
-                    machines[to].on_relayed_message(now, relay, peer_needs_relay);
+                let peer_needs_relay = links[from].is_silent(now);
+                if let Some(relay) = links[from].relay(now) {
+                    links[to].on_relayed_message(now, relay, peer_needs_relay);
                 }
                 // On a high-latency link, the direct copy arrives second.
-                machines[to].on_direct_message(now);
+                links[to].on_direct_message(now);
             }
         }
         assert!(
-            machines
+            links
                 .iter()
-                .all(|machine| machine.relay(at(15_000)).is_none())
+                .all(|link| link.relay(time_at_ms(15_000)).is_none())
         );
     }
 }

@@ -16,9 +16,9 @@ pub(super) fn transfer_time(bytes: usize) -> Duration {
 /// The route from this machine to the node of one shard.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Route {
-    /// The newest known incarnation of the node. `host` is the machine that runs it.
+    /// The newest known incarnation of the node. `host_machine` is the machine that runs it.
     pub(super) incarnation: Boot,
-    host: Option<NodeId>,
+    host_machine: Option<NodeId>,
     /// When the first and the latest unanswered message were sent, plus their transfer time.
     unanswered_send_times: Option<(Time, Time)>,
 }
@@ -44,7 +44,7 @@ impl Route {
     /// Records the host of `incarnation`, as read from the group's log.
     pub(super) fn set_host(&mut self, incarnation: Boot, machine: Option<NodeId>) {
         if incarnation >= self.incarnation && machine.is_some() {
-            (self.incarnation, self.host) = (incarnation, machine);
+            (self.incarnation, self.host_machine) = (incarnation, machine);
         }
     }
 
@@ -57,11 +57,11 @@ impl Route {
         let is_silent = self
             .unanswered_send_times
             .is_some_and(|(first_sent_at, _)| now.since(first_sent_at) > LINK_SILENCE_TIMEOUT);
-        let is_known = self.host.is_some() || leader.is_some();
-        match Some(machine) == self.host || Some(machine) == leader {
+        let is_host_known = self.host_machine.is_some() || leader.is_some();
+        match Some(machine) == self.host_machine || Some(machine) == leader {
             _ if is_silent => Delivery::Relayed,
             true => Delivery::Direct,
-            false if !is_known => Delivery::Direct,
+            false if !is_host_known => Delivery::Direct,
             false => Delivery::Skipped,
         }
     }

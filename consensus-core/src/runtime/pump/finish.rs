@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::SeqCst;
 const BATCHES_PER_LATENCY_SAMPLE: u64 = 16;
 /// An append holds at most this many bytes plus one record. Groups that share a disk take turns in
 /// units of one append.
-const APPEND_BYTES: usize = 2 << 20;
+const APPEND_BYTES_MAX: usize = 2 << 20;
 
 #[cold]
 fn warn(text: &dyn fmt::Display) {
@@ -53,12 +53,12 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         self.set_timers(now);
         // The gate has held this release until the records that replace the released ones were
         // durable.
-        if let Some(before) = self.outbound.release_before.take() {
-            invariants::check_release(before, self.gate.durable());
-            self.housekeeping.rewrites.on_release(before);
+        if let Some(release_before) = self.outbound.release_before.take() {
+            invariants::check_release(release_before, self.gate.durable());
+            self.housekeeping.rewrites.on_release(release_before);
             self.record_writer
                 .disk
-                .release(self.record_writer.reports.group(), before);
+                .release(self.record_writer.reports.group(), release_before);
         }
         self.update_counters();
     }
@@ -114,7 +114,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         );
         self.counters.records.add(records.len() as u64);
         for record in records {
-            if append.bytes.len() + splices.bytes() > APPEND_BYTES {
+            if append.bytes.len() + splices.bytes() > APPEND_BYTES_MAX {
                 let next_append = self.record_writer.begin_append(append.last().next());
                 let full_append = mem::replace(&mut append, next_append);
                 self.record_writer
@@ -123,10 +123,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             if is_persistent {
                 record.encode_spliced(&mut append.bytes, &mut splices);
             }
-            let end = u32::try_from(append.bytes.len() + splices.bytes());
+            let end_offset = u32::try_from(append.bytes.len() + splices.bytes());
             append
                 .ends
-                .push(end.expect("a record is shorter than 2 GiB"));
+                .push(end_offset.expect("a record is shorter than 2 GiB"));
         }
         // Only the last append is forced. The earlier ones are written and synced no later than it.
         append.forced = is_forced;
@@ -195,8 +195,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let backlog_bytes = self.record_writer.disk.backlog() as u64;
         counters.disk_backlog.set(backlog_bytes);
         if let ServicePlacement::OwnTask(channel, _) = &self.application {
-            let pending_events = channel.pending_events.load(SeqCst) as u64;
-            counters.events_waiting.set(pending_events);
+            let pending_event_count = channel.pending_events.load(SeqCst) as u64;
+            counters.events_waiting.set(pending_event_count);
         }
     }
 }

@@ -23,9 +23,9 @@ impl Disk for StalledDisk {
     }
 }
 
-fn append_of(group: u32, first_lsn: u64, bytes: usize) -> Append {
+fn append_of(group: u32, first_lsn: u64, record_bytes: usize) -> Append {
     let mut append = Append::new(GroupId(group), Lsn(first_lsn));
-    append.push(|out| out.resize(bytes, 7));
+    append.push(|out| out.resize(record_bytes, 7));
     append
 }
 

@@ -18,7 +18,7 @@ const MARGIN_SEGMENTS: u64 = 2;
 pub(super) const AMPLE_HEADROOM_BYTES: i64 = 1 << 30;
 /// Room is kept for this many snapshots of the largest group. A host writes four at a time, and
 /// deletes their predecessors a moment later.
-const CONCURRENT_SNAPSHOTS: u64 = 8;
+const CONCURRENT_SNAPSHOTS_MAX: u64 = 8;
 
 /// How long a measurement of the free space is reused while the log's size stays the same.
 const MEASUREMENT_TTL: Duration = Duration::from_secs(1);
@@ -46,12 +46,12 @@ pub(super) struct Claim {
 pub(super) struct Balance {
     pub(super) free_bytes: u64,
     /// The free bytes beyond all claims and the margin.
-    pub(super) headroom: i64,
+    pub(super) headroom_bytes: i64,
     pub(super) is_paused: bool,
     /// Another program filled the disk before any space could be reserved.
     pub(super) is_filled_externally: bool,
     /// Increases whenever the groups should try again to free space.
-    pub(super) retries: u64,
+    pub(super) retry_count: u64,
     pub(super) group_count: u64,
 }
 
@@ -66,17 +66,17 @@ pub(in crate::runtime) struct SpaceBudget {
     is_exhausted: AtomicBool,
     /// The bytes that unfinished snapshots have already taken out of their claims.
     unfinished_bytes: AtomicU64,
-    state: Mutex<State>,
+    state: Mutex<BudgetState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct BudgetState {
     claims: BTreeMap<GroupId, Claim>,
     claims_by_temporary_bytes: BTreeSet<(u64, GroupId)>,
-    total: Claim,
+    total_claim: Claim,
     measurement: Option<Measurement>,
     pause: Option<Pause>,
-    retries: u64,
+    retry_count: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -96,13 +96,13 @@ struct Pause {
     retry_delay: Duration,
 }
 
-impl State {
+impl BudgetState {
     fn remove(&mut self, group: GroupId) {
         if let Some(claim) = self.claims.remove(&group) {
             self.claims_by_temporary_bytes
                 .remove(&(claim.temporary_bytes, group));
-            self.total.temporary_bytes -= claim.temporary_bytes;
-            self.total.permanent_bytes -= claim.permanent_bytes;
+            self.total_claim.temporary_bytes -= claim.temporary_bytes;
+            self.total_claim.permanent_bytes -= claim.permanent_bytes;
         }
     }
 
@@ -111,8 +111,8 @@ impl State {
         self.claims.insert(group, claim);
         self.claims_by_temporary_bytes
             .insert((claim.temporary_bytes, group));
-        self.total.temporary_bytes += claim.temporary_bytes;
-        self.total.permanent_bytes += claim.permanent_bytes;
+        self.total_claim.temporary_bytes += claim.temporary_bytes;
+        self.total_claim.permanent_bytes += claim.permanent_bytes;
     }
 
     fn claimed_bytes(&self) -> u64 {
@@ -120,11 +120,11 @@ impl State {
             .claims_by_temporary_bytes
             .last()
             .map_or(0, |(bytes, _)| *bytes);
-        self.total.permanent_bytes
+        self.total_claim.permanent_bytes
             + self
-                .total
+                .total_claim
                 .temporary_bytes
-                .min(CONCURRENT_SNAPSHOTS * largest_claim_bytes)
+                .min(CONCURRENT_SNAPSHOTS_MAX * largest_claim_bytes)
     }
 
     /// Begins or continues a pause. Returns for how long no compaction has made progress.
@@ -147,7 +147,7 @@ impl State {
         {
             pause.retried_at = measurement.taken_at;
             pause.retry_delay = (2 * pause.retry_delay).min(RETRY_DELAY_MAX);
-            self.retries += 1;
+            self.retry_count += 1;
         }
         measurement.taken_at - pause.last_progress.taken_at
     }
@@ -192,7 +192,7 @@ impl SpaceBudget {
         }
     }
 
-    fn lift_limit(&self, state: &mut State) {
+    fn lift_limit(&self, state: &mut BudgetState) {
         (state.pause, state.measurement) = (None, None);
         self.is_limited.store(false, Relaxed);
         self.is_overdrawn.store(false, Relaxed);
@@ -206,14 +206,14 @@ impl SpaceBudget {
         group: GroupId,
         claim: Option<Claim>,
         log_usage: LogUsage,
-        free_bytes: &dyn Fn() -> Option<u64>,
+        measure_free_bytes: &dyn Fn() -> Option<u64>,
     ) -> Option<Balance> {
         let mut state = lock(&self.state);
         match claim {
             Some(claim) => state.insert(group, claim),
             None => state.remove(group),
         }
-        let Some(measurement) = self.measure(&mut state, log_usage, free_bytes) else {
+        let Some(measurement) = self.measure(&mut state, log_usage, measure_free_bytes) else {
             self.lift_limit(&mut state);
             return None;
         };
@@ -221,15 +221,15 @@ impl SpaceBudget {
             .claimed_bytes()
             .saturating_sub(measurement.unfinished_bytes)
             + MARGIN_SEGMENTS * log_usage.segment_bytes;
-        let headroom =
+        let headroom_bytes =
             i64::try_from(measurement.free_bytes).unwrap_or(i64::MAX) - needed_bytes as i64;
         // If another program has taken everything, there is nothing left to protect. The log uses
         // the space that it has preallocated, and then reports a full disk itself.
         let is_filled_externally = measurement.free_bytes + measurement.unfinished_bytes
             < log_usage.segment_bytes
             && state.pause.is_none();
-        let is_paused = headroom <= 0 && !is_filled_externally;
-        let is_overdrawn = is_paused && headroom < -(log_usage.segment_bytes as i64);
+        let is_paused = headroom_bytes <= 0 && !is_filled_externally;
+        let is_overdrawn = is_paused && headroom_bytes < -(log_usage.segment_bytes as i64);
         self.is_overdrawn.store(is_overdrawn, Relaxed);
         if !is_paused {
             state.pause = None;
@@ -246,26 +246,27 @@ impl SpaceBudget {
             );
         }
         // A command takes space twice: in the log, and in the next snapshot.
-        self.allowance_bytes.store(headroom - headroom / 2, Relaxed);
+        self.allowance_bytes
+            .store(headroom_bytes - headroom_bytes / 2, Relaxed);
         self.is_limited.store(
-            headroom < AMPLE_HEADROOM_BYTES && !is_filled_externally,
+            headroom_bytes < AMPLE_HEADROOM_BYTES && !is_filled_externally,
             Relaxed,
         );
         Some(Balance {
             free_bytes: measurement.free_bytes,
-            headroom,
+            headroom_bytes,
             is_paused,
             is_filled_externally,
-            retries: state.retries,
+            retry_count: state.retry_count,
             group_count: state.claims.len() as u64,
         })
     }
 
     fn measure(
         &self,
-        state: &mut State,
+        state: &mut BudgetState,
         log_usage: LogUsage,
-        free_bytes: &dyn Fn() -> Option<u64>,
+        measure_free_bytes: &dyn Fn() -> Option<u64>,
     ) -> Option<Measurement> {
         if state.claims.is_empty() {
             return None;
@@ -275,14 +276,13 @@ impl SpaceBudget {
             true => SHORT_MEASUREMENT_TTL,
             false => MEASUREMENT_TTL,
         };
-        if state
-            .measurement
-            .is_none_or(|last| last.log_usage != log_usage || now - last.taken_at >= ttl)
-        {
+        if state.measurement.is_none_or(|last_measurement| {
+            last_measurement.log_usage != log_usage || now - last_measurement.taken_at >= ttl
+        }) {
             state.measurement = Some(Measurement {
                 taken_at: now,
                 unfinished_bytes: self.unfinished_bytes.load(Relaxed),
-                free_bytes: free_bytes()?,
+                free_bytes: measure_free_bytes()?,
                 log_usage,
             });
         }
@@ -334,13 +334,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn writes_are_limited_then_paused_then_rejected_until_there_is_room() {
         let budget = SpaceBudget::default();
-        assert_eq!(update(&budget, 0, 145).await.headroom, 20);
+        assert_eq!(update(&budget, 0, 145).await.headroom_bytes, 20);
         assert!(budget.try_admit(6) && budget.try_admit(6) && !budget.try_admit(6));
         for _ in 0..3 {
             assert!(update(&budget, 0, 125).await.is_paused);
             assert!(!budget.try_admit(0) && !budget.is_exhausted());
         }
-        assert_eq!(update(&budget, 0, 125).await.retries, 3);
+        assert_eq!(update(&budget, 0, 125).await.retry_count, 3);
         assert!(budget.is_exhausted());
         assert!(!update(&budget, 0, 126).await.is_paused);
         assert!(budget.try_admit(1) && !budget.is_exhausted());
@@ -351,7 +351,7 @@ mod tests {
         let budget = Arc::<SpaceBudget>::default();
         let mut chunks = budget.track_snapshot(Chunks::new([Bytes::from_static(&[0; 60])]));
         chunks.next();
-        assert_eq!(update(&budget, 0, 145 - 60).await.headroom, 20);
+        assert_eq!(update(&budget, 0, 145 - 60).await.headroom_bytes, 20);
         drop(chunks);
         assert!(update(&budget, 0, 145 - 60).await.is_paused);
         budget.withdraw_claim(GroupId(0));
@@ -366,7 +366,7 @@ mod tests {
         }
         let needed_bytes = 8 * 100 + 100 * 5 + 20;
         assert_eq!(
-            update(&budget, 0, 2_000).await.headroom,
+            update(&budget, 0, 2_000).await.headroom_bytes,
             2_000 - needed_bytes
         );
     }

@@ -16,8 +16,8 @@ use alloc::vec::Vec;
 use core::mem;
 
 #[derive(Clone, Copy, Debug)]
-struct Pass {
-    before: Lsn,
+struct RewritePass {
+    before_lsn: Lsn,
     /// All copies are written, and the release waits until they are durable.
     is_written: bool,
 }
@@ -26,7 +26,7 @@ struct Pass {
 /// the disk requests spare the newest segments.
 #[derive(Debug, Default)]
 pub(in crate::runtime) struct RewriteSchedule {
-    pass: Option<Pass>,
+    pass: Option<RewritePass>,
     /// The newest release that the disk has been given.
     released_before: Lsn,
     /// The bytes of the copies whose originals have not been deleted yet.
@@ -80,7 +80,9 @@ impl RewriteSchedule {
         let growth_bytes = log_usage
             .allocated
             .saturating_sub(self.compacted_bytes.max(log_usage.deleted));
-        let threshold_bytes = log_usage.segment_bytes.max(balance.headroom.max(0) as u64);
+        let threshold_bytes = log_usage
+            .segment_bytes
+            .max(balance.headroom_bytes.max(0) as u64);
         if (is_retry || growth_bytes > threshold_bytes)
             && last_lsn > self.compacted_lsn
             && self.pass.is_none()
@@ -92,10 +94,10 @@ impl RewriteSchedule {
         }
     }
 
-    fn begin(&mut self, before: Lsn) {
+    fn begin(&mut self, before_lsn: Lsn) {
         self.copied_bytes = 0;
-        self.pass = Some(Pass {
-            before,
+        self.pass = Some(RewritePass {
+            before_lsn,
             is_written: false,
         });
     }
@@ -106,32 +108,32 @@ impl RewriteSchedule {
         // A nearly full disk repeats its request even if the log holds only live records.
         if self.pass.is_none()
             && last_lsn > self.compacted_lsn
-            && let Some(before) = reclaim_request
-            && before > self.released_before
+            && let Some(before_lsn) = reclaim_request
+            && before_lsn > self.released_before
         {
-            self.begin(before);
+            self.begin(before_lsn);
         }
         self.pass
             .filter(|pass| !pass.is_written)
-            .map(|pass| pass.before)
+            .map(|pass| pass.before_lsn)
     }
 
     /// Accounts for the copies that one step has written, and for the protocol's `release_before`.
-    fn on_step(&mut self, record_count: u64, bytes: u64, release_before: Option<Lsn>) {
-        self.duplicate_bytes += bytes;
-        self.compacted_bytes += bytes;
-        self.copied_bytes += bytes;
+    fn on_step(&mut self, record_count: u64, record_bytes: u64, release_before: Option<Lsn>) {
+        self.duplicate_bytes += record_bytes;
+        self.compacted_bytes += record_bytes;
+        self.copied_bytes += record_bytes;
         self.compacted_lsn.0 += record_count;
         if let Some(pass) = &mut self.pass {
-            pass.is_written = release_before >= Some(pass.before);
+            pass.is_written = release_before >= Some(pass.before_lsn);
         }
     }
 
     /// Ends the pass once the disk has its release. If the next pass began earlier, its copies
     /// would precede the release that makes room for them.
-    pub(in crate::runtime) fn on_release(&mut self, before: Lsn) {
-        self.released_before = self.released_before.max(before);
-        self.pass = self.pass.filter(|pass| pass.before > before);
+    pub(in crate::runtime) fn on_release(&mut self, before_lsn: Lsn) {
+        self.released_before = self.released_before.max(before_lsn);
+        self.pass = self.pass.filter(|pass| pass.before_lsn > before_lsn);
     }
 }
 
@@ -152,7 +154,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// Runs one step of the current pass, or of the pass that the disk asks for in `reclaim_request`.
     pub(in crate::runtime) fn continue_rewrite(&mut self, now: Time, reclaim_request: Option<Lsn>) {
         let last_lsn = self.effects.last();
-        let Some(before) = self
+        let Some(before_lsn) = self
             .housekeeping
             .rewrites
             .next_step(reclaim_request, last_lsn)
@@ -160,17 +162,17 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             return;
         };
         let earlier_record_count = self.effects.records.len();
-        self.shorten_log(now, before);
+        self.shorten_log(now, before_lsn);
         let copies = &self.effects.records[earlier_record_count..];
-        let (mut buffer, mut splices, mut bytes) = (Vec::new(), Splices::default(), 0);
+        let (mut buffer, mut splices, mut encoded_bytes) = (Vec::new(), Splices::default(), 0);
         for record in copies {
             buffer.clear();
             record.encode_spliced(&mut buffer, &mut splices);
-            bytes += buffer.len();
+            encoded_bytes += buffer.len();
         }
         self.housekeeping.rewrites.on_step(
             copies.len() as u64,
-            (bytes + splices.bytes()) as u64,
+            (encoded_bytes + splices.bytes()) as u64,
             self.effects.release_before,
         );
     }
@@ -194,17 +196,21 @@ mod tests {
             deleted: deleted_bytes,
         };
         let free_bytes = VOLUME_BYTES - log_usage.length();
-        let headroom = free_bytes as i64 - schedule.claim(log_usage, 0).permanent_bytes as i64;
+        let headroom_bytes =
+            free_bytes as i64 - schedule.claim(log_usage, 0).permanent_bytes as i64;
         let balance = Balance {
             free_bytes,
-            headroom,
-            is_paused: headroom <= 0,
+            headroom_bytes,
+            is_paused: headroom_bytes <= 0,
             is_filled_externally: false,
-            retries: 0,
+            retry_count: 0,
             group_count: 1,
         };
         schedule.begin_if_due(Lsn(allocated_bytes), log_usage, balance, balance.is_paused);
-        (headroom, schedule.next_step(None, Lsn(allocated_bytes)))
+        (
+            headroom_bytes,
+            schedule.next_step(None, Lsn(allocated_bytes)),
+        )
     }
 
     #[test]

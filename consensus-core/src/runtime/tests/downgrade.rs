@@ -8,11 +8,11 @@ use crate::{
 };
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-struct Database {
+struct DowngradeFlagService {
     forbids_downgrade: bool,
 }
 
-impl Service<Toy> for Database {
+impl Service<Toy> for DowngradeFlagService {
     fn forbids_downgrade(&self) -> bool {
         self.forbids_downgrade
     }
@@ -44,7 +44,7 @@ async fn the_disk_forbids_downgrade_only_if_the_service_does() {
         parts.disk = Box::new(DowngradeFlagDisk(Arc::clone(&is_downgrade_forbidden)));
         let node = start_on(
             parts,
-            Box::new(Database {
+            Box::new(DowngradeFlagService {
                 forbids_downgrade: service_forbids_downgrade,
             }),
             None,

@@ -57,8 +57,8 @@ impl RecordingTransport {
 
 impl Transport<Message> for RecordingTransport {
     fn send(&mut self, to: NodeId, message: Message) {
-        let mut sent = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
-        sent.push((to, message));
+        let mut sent_messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
+        sent_messages.push((to, message));
     }
     fn flush(&mut self) {
         if let Some(sender_wakeup) = &self.sender_wakeup {
@@ -158,8 +158,8 @@ async fn a_held_message_is_sent_when_its_record_is_durable() {
     assert_eq!(fixture.transport.take(), vec![], "another group's report");
     fixture.completion.durable(GroupId(0), Lsn(1));
     run_until_idle().await;
-    let expected = (NodeId(2), Message::Stored { number: 7 });
-    assert_eq!(fixture.transport.take(), vec![expected]);
+    let expected_message = (NodeId(2), Message::Stored { number: 7 });
+    assert_eq!(fixture.transport.take(), vec![expected_message]);
 }
 
 /// Waking the node's thread takes longer than a short command. The sync duration is still reported.
@@ -168,18 +168,18 @@ async fn a_node_that_waits_for_others_learns_of_its_own_sync_with_their_response
     let fixture = start_fixture(Options::default());
     let call_task = tokio::spawn(call(&fixture.node, "a"));
     run_until_idle().await;
-    let before = fixture.node.counts();
+    let counts_before = fixture.node.counts();
     let sync_duration = Duration::from_millis(5);
     tokio::time::advance(sync_duration).await;
     fixture.completion.durable(GroupId(0), Lsn(1));
     tokio::time::advance(2 * sync_duration).await;
     run_until_idle().await;
-    assert_eq!(fixture.node.counts().batches, before.batches);
-    let number = 1 << 48 | 1 << 32 | 1;
-    receive(fixture.node.inbox(), Message::Stored { number }).await;
+    assert_eq!(fixture.node.counts().batches, counts_before.batches);
+    let message_id = 1 << 48 | 1 << 32 | 1;
+    receive(fixture.node.inbox(), Message::Stored { number: message_id }).await;
     run_until_idle().await;
     assert!(call_task.is_finished());
-    let counts = fixture.node.counts().since(&before);
+    let counts = fixture.node.counts().since(&counts_before);
     let measured_duration = Duration::from_nanos(counts.sync_ns);
     assert_eq!((counts.sync_count, measured_duration), (1, sync_duration));
 }
@@ -189,8 +189,8 @@ async fn a_node_is_woken_by_the_local_sync_that_completes_a_majority() {
     let fixture = start_fixture(Options::default());
     let call_task = tokio::spawn(call(&fixture.node, "a"));
     run_until_idle().await;
-    let number = 1 << 48 | 1 << 32 | 1;
-    receive(fixture.node.inbox(), Message::Stored { number }).await;
+    let message_id = 1 << 48 | 1 << 32 | 1;
+    receive(fixture.node.inbox(), Message::Stored { number: message_id }).await;
     run_until_idle().await;
     assert!(!call_task.is_finished());
     fixture.completion.durable(GroupId(0), Lsn(1));
@@ -217,16 +217,16 @@ async fn messages_are_sent_before_the_local_disk_is_woken() {
 async fn a_response_is_sent_before_messages_that_are_not_urgent() {
     let sender_wakeup = Arc::new(Notify::new());
     let fixture = start_with_sender_task(&sender_wakeup, Options::default());
-    let (first, _second) = (call(&fixture.node, "a"), call(&fixture.node, "b"));
+    let (first_reply, _second_reply) = (call(&fixture.node, "a"), call(&fixture.node, "b"));
     run_until_idle().await;
     fixture.completion.durable(GroupId(0), Lsn(2));
     run_until_idle().await;
     // Consume the notification of the earlier flushes.
     sender_wakeup.notified().await;
-    let call_task = tokio::spawn(first);
+    let call_task = tokio::spawn(first_reply);
     // One batch gets both the response to one call and the retry timer of the other.
-    let number = 1 << 48 | 1 << 32 | 1;
-    receive(fixture.node.inbox(), Message::Stored { number }).await;
+    let message_id = 1 << 48 | 1 << 32 | 1;
+    receive(fixture.node.inbox(), Message::Stored { number: message_id }).await;
     tokio::time::advance(Duration::from_millis(50)).await;
     sender_wakeup.notified().await;
     assert!(call_task.is_finished());
@@ -261,8 +261,8 @@ async fn a_polling_node_notices_its_disk_its_timers_and_shutdown() {
     tokio::time::advance(Duration::from_millis(50)).await;
     run_until_idle().await;
     assert_eq!(fixture.transport.take().len(), 2, "asks again");
-    let number = 1 << 48 | 1 << 32 | 1;
-    receive(fixture.node.inbox(), Message::Stored { number }).await;
+    let message_id = 1 << 48 | 1 << 32 | 1;
+    receive(fixture.node.inbox(), Message::Stored { number: message_id }).await;
     reply.await;
     fixture.node.shutdown().await.expect("stops in order");
 }
@@ -271,10 +271,10 @@ async fn a_polling_node_notices_its_disk_its_timers_and_shutdown() {
 async fn the_commit_delay_batches_several_clients_but_never_delays_a_single_client() {
     let fixture = start_fixture(Options::default());
     fixture.node.set_commit_delay(Duration::from_millis(5));
-    let mut open = Vec::new();
+    let mut open_calls = Vec::new();
     let mut call = async |client| {
         let handle = fixture.node.handle();
-        open.push(handle.call(ClientId(client), Sequence(0), body("a")));
+        open_calls.push(handle.call(ClientId(client), Sequence(0), body("a")));
         run_until_idle().await;
     };
     call(1).await;
@@ -306,17 +306,21 @@ async fn a_commit_delay_that_ends_under_backpressure_does_not_keep_the_node_busy
     let fixture = start_fixture(Options::default());
     fixture.node.set_commit_delay(Duration::from_millis(5));
     let handle = fixture.node.handle();
-    let _first = handle.call(ClientId(1), Sequence(0), body("a"));
+    let _first_reply = handle.call(ClientId(1), Sequence(0), body("a"));
     run_until_idle().await;
     fixture
         .disk
         .set_backlog(Options::default().disk_backlog + 1);
-    let _second = handle.call(ClientId(2), Sequence(0), body("b"));
+    let _second_reply = handle.call(ClientId(2), Sequence(0), body("b"));
     tokio::time::advance(Duration::from_millis(6)).await;
     run_until_idle().await;
-    let batches = fixture.node.counts().batches;
+    let batch_count_before = fixture.node.counts().batches;
     run_until_idle().await;
-    assert_eq!(fixture.node.counts().batches, batches, "the node sleeps");
+    assert_eq!(
+        fixture.node.counts().batches,
+        batch_count_before,
+        "the node sleeps"
+    );
     assert_eq!(fixture.disk.record_count(), 1);
     fixture.disk.set_backlog(0);
     fixture.completion.durable(GroupId(0), Lsn(1));
@@ -327,7 +331,7 @@ async fn a_commit_delay_that_ends_under_backpressure_does_not_keep_the_node_busy
 #[tokio::test(start_paused = true)]
 async fn operators_see_how_long_the_disk_hangs_and_how_many_calls_the_service_rejects() {
     let fixture = start_fixture(Options::default());
-    let _open = call(&fixture.node, "a");
+    let _open_call = call(&fixture.node, "a");
     run_until_idle().await;
     for _ in 0..30 {
         tokio::time::advance(Duration::from_millis(100)).await;
@@ -352,7 +356,7 @@ async fn operators_see_how_long_the_disk_hangs_and_how_many_calls_the_service_re
 async fn a_failed_disk_stops_the_node_and_nothing_more_is_sent() {
     let mut fixture = start_fixture(Options::default());
     receive(fixture.node.inbox(), Message::Store { number: 7 }).await;
-    let open = call(&fixture.node, "open");
+    let open_call = call(&fixture.node, "open");
     run_until_idle().await;
     assert_eq!(
         fixture.transport.take().len(),
@@ -369,7 +373,7 @@ async fn a_failed_disk_stops_the_node_and_nothing_more_is_sent() {
     let error = fixture.node.wait().await.expect_err("must not go on");
     assert_eq!(error.to_string(), failure.to_string());
     assert_eq!(fixture.transport.take(), vec![]);
-    assert_eq!(open.await, Answer::Unknown);
+    assert_eq!(open_call.await, Answer::Unknown);
     let late_delivery = fixture
         .node
         .inbox()
@@ -412,13 +416,17 @@ async fn a_full_disk_stops_neither_reads_nor_a_transfer_of_leadership() {
         // A large backlog of unwritten records.
         fixture.disk.set_backlog(1 << 40);
         fixture.completion.full(true);
-        let read = call(&fixture.node, "busy").await;
-        assert_eq!(read, Answer::Refused(Refusal::Busy), "by the service");
+        let read_response = call(&fixture.node, "busy").await;
+        assert_eq!(
+            read_response,
+            Answer::Refused(Refusal::Busy),
+            "by the service"
+        );
         let manage = async |request| fixture.node.handle().manage(request).await;
-        let transfer = manage(Manage::Transfer(None)).await;
-        assert_eq!(transfer, Answer::Refused(Refusal::Unmanaged));
-        let change = manage(Manage::Change(Vec::new())).await;
-        assert_eq!(change, Answer::Refused(Refusal::DiskFull));
+        let transfer_response = manage(Manage::Transfer(None)).await;
+        assert_eq!(transfer_response, Answer::Refused(Refusal::Unmanaged));
+        let change_response = manage(Manage::Change(Vec::new())).await;
+        assert_eq!(change_response, Answer::Refused(Refusal::DiskFull));
     }
 }
 
@@ -432,13 +440,16 @@ async fn an_operator_request_is_accepted_while_calls_are_rejected_as_busy() {
             calls_open: 1,
             ..options
         });
-        let transfer = || fixture.node.handle().manage(Manage::Transfer(None));
+        let request_transfer = || fixture.node.handle().manage(Manage::Transfer(None));
         // Nothing runs before the first await: the queue is full.
-        let (_open, first) = (call(&fixture.node, "a"), transfer());
-        assert_eq!(first.await, Answer::Refused(Refusal::Unmanaged));
-        let second = call(&fixture.node, "b").await;
-        assert_eq!(second, Answer::Refused(Refusal::Busy), "one is open");
-        assert_eq!(transfer().await, Answer::Refused(Refusal::Unmanaged));
+        let (_open_call, transfer_reply) = (call(&fixture.node, "a"), request_transfer());
+        assert_eq!(transfer_reply.await, Answer::Refused(Refusal::Unmanaged));
+        let call_response = call(&fixture.node, "b").await;
+        assert_eq!(call_response, Answer::Refused(Refusal::Busy), "one is open");
+        assert_eq!(
+            request_transfer().await,
+            Answer::Refused(Refusal::Unmanaged)
+        );
     }
 }
 
@@ -449,11 +460,14 @@ async fn an_operators_request_waits_for_few_calls() {
         batch: 100,
         ..Options::default()
     });
-    let _open: Vec<_> = (0..1000).map(|_| call(&fixture.node, "a")).collect();
-    let transfer = fixture.node.handle().manage(Manage::Transfer(None)).await;
-    assert_eq!(transfer, Answer::Refused(Refusal::Unmanaged));
-    let handled_calls = fixture.node.counts().calls;
-    assert!(handled_calls < 1000, "{handled_calls} went before it");
+    let _open_calls: Vec<_> = (0..1000).map(|_| call(&fixture.node, "a")).collect();
+    let transfer_response = fixture.node.handle().manage(Manage::Transfer(None)).await;
+    assert_eq!(transfer_response, Answer::Refused(Refusal::Unmanaged));
+    let handled_call_count = fixture.node.counts().calls;
+    assert!(
+        handled_call_count < 1000,
+        "{handled_call_count} went before it"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -506,14 +520,14 @@ async fn a_sender_waits_while_the_inbox_is_full() {
         inbox_bytes: 10,
         ..Options::default()
     });
-    let sender = fixture.node.inbox().clone();
-    receive(&sender, Message::Store { number: 1 }).await;
-    let mut second = Box::pin(receive(&sender, Message::Store { number: 2 }));
+    let inbox = fixture.node.inbox().clone();
+    receive(&inbox, Message::Store { number: 1 }).await;
+    let mut second_delivery = Box::pin(receive(&inbox, Message::Store { number: 2 }));
     let is_pending = core::future::poll_fn(|context| {
-        core::task::Poll::Ready(second.as_mut().poll(context).is_pending())
+        core::task::Poll::Ready(second_delivery.as_mut().poll(context).is_pending())
     });
     assert!(is_pending.await, "the pump has not run yet");
-    second.await;
+    second_delivery.await;
     run_until_idle().await;
     assert_eq!(fixture.disk.record_count(), 2);
 }
@@ -521,8 +535,8 @@ async fn a_sender_waits_while_the_inbox_is_full() {
 #[tokio::test(start_paused = true)]
 async fn status_is_read_while_the_disk_hangs() {
     let fixture = start_fixture(Options::default());
-    for number in 0..5 {
-        receive(fixture.node.inbox(), Message::Store { number }).await;
+    for message_id in 0..5 {
+        receive(fixture.node.inbox(), Message::Store { number: message_id }).await;
     }
     tokio::time::sleep(Duration::from_millis(200)).await;
     let status = fixture.node.status();
@@ -538,20 +552,23 @@ async fn a_leader_is_reported_when_it_changes_and_not_with_each_status() {
     run_until_idle().await;
     let watch = fixture.node.watch();
     let mut leader_watch = watch.led();
-    let expected = (crate::Epoch::ZERO, Some(NodeId(1)));
-    assert_eq!(*leader_watch.borrow_and_update(), expected);
-    for number in 1..=20 {
-        let before = watch.status().at;
-        receive(fixture.node.inbox(), Message::Store { number }).await;
+    let expected_leadership = (crate::Epoch::ZERO, Some(NodeId(1)));
+    assert_eq!(*leader_watch.borrow_and_update(), expected_leadership);
+    for message_id in 1..=20 {
+        let previous_status_at = watch.status().at;
+        receive(fixture.node.inbox(), Message::Store { number: message_id }).await;
         tokio::time::sleep(Duration::from_millis(200)).await;
-        assert!(watch.status().at > before, "a status was published");
+        assert!(
+            watch.status().at > previous_status_at,
+            "a status was published"
+        );
     }
     assert_eq!(leader_watch.has_changed().ok(), Some(false));
 }
 
-fn recovered_record(lsn: u64, number: u64) -> Recovered {
+fn recovered_record(lsn: u64, message_id: u64) -> Recovered {
     let mut bytes = Vec::new();
-    Record::Stored { number }.encode(&mut bytes);
+    Record::Stored { number: message_id }.encode(&mut bytes);
     Recovered {
         group: GroupId(0),
         lsn: Lsn(lsn),

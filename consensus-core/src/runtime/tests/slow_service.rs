@@ -110,20 +110,20 @@ async fn a_caller_has_its_response_while_the_next_command_takes_long() {
 #[test]
 fn a_service_is_not_woken_for_deferrable_events_unless_its_node_stops_reading() {
     let events_limit = 2;
-    let channel = || ServiceChannel::<Toy>::new(Arc::default(), Arc::default());
+    let new_channel = || ServiceChannel::<Toy>::new(Arc::default(), Arc::default());
     let wakes_service = |channel: &ServiceChannel<Toy>, log_bytes, event| {
         channel.service_wakeups.prepare_wait();
         channel.queue_events(Time::ZERO, log_bytes, &mut vec![event], events_limit);
         channel.service_wakeups.was_notified()
     };
-    let small_backlog_channel = channel();
+    let small_backlog_channel = new_channel();
     assert!(!wakes_service(&small_backlog_channel, 10, DEFERRABLE_EVENT));
     assert!(wakes_service(&small_backlog_channel, 20, CallId(1)));
     assert!(
         wakes_service(&small_backlog_channel, 30, DEFERRABLE_EVENT),
         "more events than may wait"
     );
-    let large_backlog_channel = channel();
+    let large_backlog_channel = new_channel();
     assert!(
         wakes_service(&large_backlog_channel, 1 << 20, DEFERRABLE_EVENT),
         "more bytes than may wait"

@@ -20,13 +20,13 @@ pub(super) enum Lookup<'a> {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Entry {
+struct CacheEntry {
     key: Key,
     /// `None` once it is known to be stale.
-    newest: Option<(Version, Bytes)>,
+    newest_value: Option<(Version, Bytes)>,
     /// The neighbours in a ring that is ordered by the last update.
-    older: usize,
-    newer: usize,
+    older_position: usize,
+    newer_position: usize,
 }
 
 /// The entry that closes the ring, between the newest and the oldest. It has no key.
@@ -37,7 +37,7 @@ const SENTINEL: usize = 0;
 pub(super) struct Cache {
     keys_max: usize,
     positions: KeyIndex,
-    entries: Vec<Entry>,
+    entries: Vec<CacheEntry>,
     /// A Bloom filter of the evicted keys, with one hash function. Empty until the first eviction.
     evicted_filter: Vec<u64>,
 }
@@ -47,7 +47,7 @@ impl Cache {
         Self {
             keys_max: keys_max.max(1),
             positions: KeyIndex::default(),
-            entries: vec![Entry::default()],
+            entries: vec![CacheEntry::default()],
             evicted_filter: Vec::new(),
         }
     }
@@ -56,7 +56,7 @@ impl Cache {
         match self
             .positions
             .get(key)
-            .map(|position| &self.entries[position].newest)
+            .map(|position| &self.entries[position].newest_value)
         {
             Some(Some((version, value))) => Lookup::Known(*version, value),
             None if !self.may_be_evicted(key) => Lookup::New,
@@ -93,19 +93,19 @@ impl Cache {
     ) {
         let position = self.positions.get(key);
         let position = position.unwrap_or_else(|| self.insert(key));
-        let newest = &mut self.entries[position].newest;
-        if newest
+        let newest_value = &mut self.entries[position].newest_value;
+        if newest_value
             .as_ref()
             .is_none_or(|(cached_version, _)| *cached_version < version)
         {
-            *newest = Some((version, make_value()));
+            *newest_value = Some((version, make_value()));
             self.move_to_newest(position);
         }
     }
 
     pub(super) fn invalidate(&mut self, key: &Key) {
         if let Some(position) = self.positions.get(key) {
-            self.entries[position].newest = None;
+            self.entries[position].newest_value = None;
         }
     }
 
@@ -113,10 +113,10 @@ impl Cache {
     fn insert(&mut self, key: &Key) -> usize {
         let position = if self.positions.count() < self.keys_max {
             let position = self.entries.len();
-            self.entries.push(Entry {
-                older: position,
-                newer: position,
-                ..Entry::default()
+            self.entries.push(CacheEntry {
+                older_position: position,
+                newer_position: position,
+                ..CacheEntry::default()
             });
             position
         } else {
@@ -130,8 +130,8 @@ impl Cache {
     }
 
     fn evict_oldest(&mut self) -> usize {
-        let oldest_position = self.entries[SENTINEL].newer;
-        self.entries[oldest_position].newest = None;
+        let oldest_position = self.entries[SENTINEL].newer_position;
+        self.entries[oldest_position].newest_value = None;
         let key = &self.entries[oldest_position].key;
         self.positions.remove(key);
         let (word_index, bit_mask) = self.filter_bit(key);
@@ -141,26 +141,26 @@ impl Cache {
     }
 
     fn move_to_newest(&mut self, position: usize) {
-        let Entry {
-            older: older_position,
-            newer: newer_position,
+        let CacheEntry {
+            older_position,
+            newer_position,
             ..
         } = self.entries[position];
         self.link(older_position, newer_position);
-        self.link(self.entries[SENTINEL].older, position);
+        self.link(self.entries[SENTINEL].older_position, position);
         self.link(position, SENTINEL);
     }
 
     fn link(&mut self, older_position: usize, newer_position: usize) {
-        self.entries[older_position].newer = newer_position;
-        self.entries[newer_position].older = older_position;
+        self.entries[older_position].newer_position = newer_position;
+        self.entries[newer_position].older_position = older_position;
     }
 
     fn may_be_evicted(&self, key: &Key) -> bool {
-        let (word, bit) = self.filter_bit(key);
+        let (word_index, bit_mask) = self.filter_bit(key);
         self.evicted_filter
-            .get(word)
-            .is_some_and(|word| word & bit != 0)
+            .get(word_index)
+            .is_some_and(|word| word & bit_mask != 0)
     }
 
     /// Uses FNV-1a, which unlike the map's hash is the same on every machine, so seeds replay.

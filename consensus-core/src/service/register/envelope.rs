@@ -43,8 +43,10 @@ pub enum Envelope {
         value: Bytes,
         /// The preceding writes, newest first, as version, node and call. The proposing node's own
         /// writes are omitted, because that node knows their outcome.
+        #[doc(alias = "earlier_writes")]
         earlier: Vec<(Version, (NodeId, Identity))>,
         /// The first version from which `earlier` is complete.
+        #[doc(alias = "complete_since")]
         since: Version,
     },
 }
@@ -114,9 +116,13 @@ impl Envelope {
     pub(super) fn to_bytes(&self) -> Bytes {
         /// An upper bound for a node, an identity, a version and two lengths.
         const WRITE_METADATA_BYTES_MAX: usize = 64;
-        let Self::Write { value, earlier, .. } = self;
+        let Self::Write {
+            value,
+            earlier: earlier_writes,
+            ..
+        } = self;
         let mut bytes =
-            Vec::with_capacity(value.len() + WRITE_METADATA_BYTES_MAX * (1 + earlier.len()));
+            Vec::with_capacity(value.len() + WRITE_METADATA_BYTES_MAX * (1 + earlier_writes.len()));
         self.encode(&mut bytes);
         bytes.into()
     }
@@ -178,12 +184,16 @@ impl Envelope {
             Some(Self::Write { node, identity, .. }) if version == proposed_version => {
                 outcome_for(node, identity)
             }
-            Some(Self::Write { earlier, since, .. }) if version > proposed_version => match earlier
+            Some(Self::Write {
+                earlier: earlier_writes,
+                since: complete_since,
+                ..
+            }) if version > proposed_version => match earlier_writes
                 .iter()
                 .find(|(earlier_version, _)| *earlier_version == proposed_version)
             {
                 Some((_, (node, identity))) => outcome_for(*node, *identity),
-                None if proposed_version >= since => ProposalOutcome::NotChosen,
+                None if proposed_version >= complete_since => ProposalOutcome::NotChosen,
                 None => ProposalOutcome::Unknown,
             },
             None if version == proposed_version => ProposalOutcome::NotChosen,

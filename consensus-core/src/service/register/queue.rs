@@ -63,7 +63,7 @@ impl Queue {
     /// Removes and returns the gets at the front.
     pub(super) fn take_leading_gets(&mut self) -> Vec<Job> {
         let is_get = |job: &&Job| matches!(job.kind, JobKind::Get);
-        let count = self.waiting_jobs.iter().take_while(is_get).count();
-        self.waiting_jobs.drain(..count).collect()
+        let get_count = self.waiting_jobs.iter().take_while(is_get).count();
+        self.waiting_jobs.drain(..get_count).collect()
     }
 }

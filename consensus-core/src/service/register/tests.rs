@@ -168,14 +168,14 @@ fn instance_at(version: u64) -> Instance {
     }
 }
 
-fn written(version: u64) -> Outcome {
+fn written_outcome(version: u64) -> Outcome {
     Outcome::Written {
         position: version,
         version: Version(version),
     }
 }
 
-fn mismatch(version: u64) -> Outcome {
+fn mismatch_outcome(version: u64) -> Outcome {
     Outcome::Mismatch {
         position: version,
         version: Version(version),
@@ -209,7 +209,7 @@ fn a_put_on_a_new_key_proposes_version_1_and_then_trusts_its_cache() {
     let (token, version, value) = fixture.expect_proposal();
     assert_eq!(version, 1);
     fixture.deliver_chosen(Some(token), 1, &value);
-    assert_eq!(fixture.take_outcome(), written(1));
+    assert_eq!(fixture.take_outcome(), written_outcome(1));
     fixture.call(&put("y"));
     assert_eq!(fixture.expect_proposal().1, 2);
 }
@@ -224,7 +224,7 @@ fn a_put_that_loses_a_version_continues_at_the_next() {
     let (token, version, value) = fixture.expect_proposal();
     assert_eq!(version, 2);
     fixture.deliver_chosen(Some(token), 2, &value);
-    assert_eq!(fixture.take_outcome(), written(2));
+    assert_eq!(fixture.take_outcome(), written_outcome(2));
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn a_stale_cache_costs_a_read_but_never_changes_the_outcome() {
     let (token, version, value) = fixture.expect_proposal();
     assert_eq!(version, 10);
     fixture.deliver_chosen(Some(token), 10, &value);
-    assert_eq!(fixture.take_outcome(), written(10));
+    assert_eq!(fixture.take_outcome(), written_outcome(10));
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn a_mismatch_is_decided_by_a_read_and_not_by_the_cache() {
     fixture.call(&compare_and_set(1, "x"));
     let read_token = fixture.expect_read();
     fixture.complete_read(read_token, 5, &rival_proposal(2, 5, None));
-    assert_eq!(fixture.take_outcome(), mismatch(5));
+    assert_eq!(fixture.take_outcome(), mismatch_outcome(5));
 }
 
 /// A client may pass the maximum version to mean "never".
@@ -261,7 +261,7 @@ fn expecting_the_maximum_version_is_a_mismatch() {
     fixture.call(&compare_and_set(u64::MAX, "x"));
     let read_token = fixture.expect_read();
     fixture.complete_read(read_token, 5, &rival_proposal(2, 5, None));
-    assert_eq!(fixture.take_outcome(), mismatch(5));
+    assert_eq!(fixture.take_outcome(), mismatch_outcome(5));
 }
 
 #[test]
@@ -273,7 +273,7 @@ fn compare_and_set_that_loses_its_version_reads_the_current_value() {
     fixture.deliver_chosen(Some(token), 1, &rival_proposal(2, 1, None));
     let read_token = fixture.expect_read();
     fixture.complete_read(read_token, 4, &rival_proposal(2, 4, None));
-    assert_eq!(fixture.take_outcome(), mismatch(4));
+    assert_eq!(fixture.take_outcome(), mismatch_outcome(4));
 }
 
 /// The value was chosen, but this node only learned that later versions exist.
@@ -287,7 +287,7 @@ fn superseded_write_finds_its_own_id_in_later_versions() {
     let second_value = rival_proposal(2, 2, Some(&own_value));
     let third_value = rival_proposal(3, 3, Some(&second_value));
     fixture.complete_read(read_token, 3, &third_value);
-    assert_eq!(fixture.take_outcome(), written(1));
+    assert_eq!(fixture.take_outcome(), written_outcome(1));
 }
 
 /// Some clients use the same identity for all their calls.
@@ -328,7 +328,7 @@ fn a_superseded_write_that_lost_is_tried_again() {
     let (token, version, value) = fixture.expect_proposal();
     assert_eq!(version, 3);
     fixture.deliver_chosen(Some(token), 3, &value);
-    assert_eq!(fixture.take_outcome(), written(3));
+    assert_eq!(fixture.take_outcome(), written_outcome(3));
 }
 
 #[test]
@@ -375,12 +375,12 @@ fn a_get_returns_the_clients_value() {
     fixture.call(&Operation::Get { key: KEY });
     let read_token = fixture.expect_read();
     fixture.complete_read(read_token, 2, &rival_proposal(2, 2, None));
-    let expected = Outcome::Value {
+    let expected_outcome = Outcome::Value {
         position: 2,
         version: Version(2),
         value: "2 at 2".into(),
     };
-    assert_eq!(fixture.take_outcome(), expected);
+    assert_eq!(fixture.take_outcome(), expected_outcome);
 }
 
 #[test]

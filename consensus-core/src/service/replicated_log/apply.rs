@@ -21,9 +21,9 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// Applies the entries of a run in order, and responds to the local calls that wait for them.
     pub(super) fn apply<P: Protocol<Request = Request>>(&mut self, run: &Run, out: &mut Outbox<P>) {
         assert!(
-            run.first() == self.applied.next(),
+            run.first() == self.applied_index.next(),
             "state machine safety: {run:?} is delivered after {}",
-            self.applied
+            self.applied_index
         );
         let mut index = run.first();
         for command in run.iter() {
@@ -31,7 +31,7 @@ impl<S: StateMachine + 'static> LogService<S> {
                 EntryKind::Command => self.execute(index, run.epoch(), command),
                 EntryKind::Noop | EntryKind::Membership => EntryOutcome::Unknown,
             };
-            self.applied = index;
+            self.applied_index = index;
             self.respond_to_entry(index, run.epoch(), outcome, out);
             if self.failure.is_some() {
                 return;
@@ -40,16 +40,16 @@ impl<S: StateMachine + 'static> LogService<S> {
             index = index.next();
         }
         self.end_batch();
-        self.epoch = run.epoch();
+        self.applied_epoch = run.epoch();
         if run.kind() == EntryKind::Membership {
             for payload in run.iter() {
                 if let Some(members) = Membership::from_entry(payload) {
-                    self.members = members;
+                    self.applied_membership = members;
                 }
             }
         }
-        if !self.manager.is_settled() {
-            self.manager.on_applied(self.applied, out);
+        if !self.membership_manager.is_settled() {
+            self.membership_manager.on_applied(self.applied_index, out);
         }
         self.serve_ready_reads(out);
         self.snapshot_if_due(run.payload_bytes(), out);
@@ -59,7 +59,7 @@ impl<S: StateMachine + 'static> LogService<S> {
     #[inline]
     fn end_batch(&mut self) {
         // A panic here is reported as one of the batch's last command.
-        self.applying = self.last_in_batch.take();
+        self.applying = self.last_command_in_batch.take();
         if self.applying.is_some() {
             self.machine.end_batch();
             self.applying = None;
@@ -71,7 +71,8 @@ impl<S: StateMachine + 'static> LogService<S> {
         let churn = self.limits.unrest;
         if churn.every > 0 && self.leader == Some(self.node) {
             let token = self.new_token();
-            let request = churn.due_request(self.applied.0, &self.members, || token);
+            let request =
+                churn.due_request(self.applied_index.0, &self.applied_membership, || token);
             out.requests.extend(request);
         }
     }
@@ -87,7 +88,7 @@ impl<S: StateMachine + 'static> LogService<S> {
                 index.put(&mut self.last_result);
                 let checksum = match self.stored_state.contains(index) {
                     true => Err("the node restarted with a state that is past this entry"),
-                    false => match self.consult(StateMachine::checksum) {
+                    false => match self.query_machine(StateMachine::checksum) {
                         Some(Some(checksum)) => Ok(checksum),
                         Some(None) => Err("the state machine does not implement `checksum`"),
                         None => Err("the state machine's `checksum` panicked"),
@@ -124,18 +125,20 @@ impl<S: StateMachine + 'static> LogService<S> {
         });
         let (machine, result) = (&mut self.machine, &mut self.last_result);
         let (is_already_applied, mut is_result_known) = (self.stored_state.contains(index), true);
-        let (applying, last_in_batch) = (self.applying, &mut self.last_in_batch);
-        let execute = |result: &mut Vec<u8>| match is_already_applied {
+        let (applying, last_command_in_batch) = (self.applying, &mut self.last_command_in_batch);
+        let execute_command = |result: &mut Vec<u8>| match is_already_applied {
             false => {
                 machine.apply_into(index, body, result);
-                *last_in_batch = applying;
+                *last_command_in_batch = applying;
             }
             true => match machine.applied_result(index) {
                 Some(stored_result) => result.extend_from_slice(&stored_result),
                 None => is_result_known = false,
             },
         };
-        let admission = self.sessions.once(index, client, sequence, result, execute);
+        let admission = self
+            .sessions
+            .once(index, client, sequence, result, execute_command);
         self.applying = None;
         if !is_result_known {
             self.stored_state.mark_result_lost(client, sequence);

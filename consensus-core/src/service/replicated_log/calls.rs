@@ -39,12 +39,12 @@ impl<S: StateMachine + 'static> LogService<S> {
         let write_command = |out: &mut Vec<u8>| {
             envelope::write(call.client, call.sequence, &call.body, out);
         };
-        let max_bytes = envelope::HEADER_BYTES_MAX + call.body.len();
+        let command_bytes_max = envelope::HEADER_BYTES_MAX + call.body.len();
         if let Some(Request::Propose {
             token: Some(token),
             commands,
         }) = out.requests.last_mut()
-            && commands.payload_bytes() + max_bytes <= Commands::BYTES_MAX / 64
+            && commands.payload_bytes() + command_bytes_max <= Commands::BYTES_MAX / 64
             && let Some(calls) = self.pending_proposals.get_mut(token)
         {
             commands.push_with(write_command);
@@ -55,12 +55,15 @@ impl<S: StateMachine + 'static> LogService<S> {
         let token = self.new_token();
         // Reserve as much as the previous proposal used, to avoid repeated copying as a large
         // buffer grows.
-        let (previous_count, previous_bytes) = self.last_proposal_size;
-        let mut commands =
-            Commands::with_room(previous_bytes.min(RESERVED_BYTES_MAX).max(max_bytes));
+        let (previous_command_count, previous_bytes) = self.last_proposal_size;
+        let mut commands = Commands::with_room(
+            previous_bytes
+                .min(RESERVED_BYTES_MAX)
+                .max(command_bytes_max),
+        );
         commands.push_with(write_command);
         self.last_proposal_size = (1, commands.payload_bytes());
-        let mut calls = Vec::with_capacity(previous_count);
+        let mut calls = Vec::with_capacity(previous_command_count);
         calls.push(call.id);
         self.pending_proposals.insert(token, calls);
         out.requests.push(Request::Propose {
@@ -105,7 +108,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             return;
         }
         // This node has proposed the entry since it started, so its state cannot have had it before.
-        if oldest_proposal.epoch == epoch && index <= self.applied_at_start {
+        if oldest_proposal.epoch == epoch && index <= self.applied_index_at_start {
             return self.fail_state_ahead_of_log(index);
         }
         let id = oldest_proposal.calls[(index.0 - oldest_proposal.first_index.0) as usize];
@@ -115,7 +118,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             EntryOutcome::Rejected(refusal) => Answer::Refused(refusal),
             EntryOutcome::Unknown => Answer::Unknown,
         };
-        let retried_calls = self.in_flight.remove(id);
+        let retried_calls = self.in_flight_calls.remove(id);
         self.respond_to_all(retried_calls, &response, out);
         self.respond(id, response, out);
     }
@@ -128,7 +131,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         out: &mut Outbox<P>,
     ) {
         for id in calls.iter().rev() {
-            let retried_calls = self.in_flight.remove(*id);
+            let retried_calls = self.in_flight_calls.remove(*id);
             self.respond_to_all(retried_calls, response, out);
         }
         self.respond_to_all(calls, response, out);
@@ -142,24 +145,24 @@ impl<S: StateMachine + 'static> LogService<S> {
         self.failure.get_or_insert(format!(
             "{location} has applied entries up to {}, but the cluster's log ends at {last_index}, so the \
              state belongs to another log; move the state away, and the node rebuilds it",
-            self.applied_at_start
+            self.applied_index_at_start
         ));
     }
 
     /// Names the state on disk in an error message.
     pub(super) fn state_location(&self) -> String {
-        let location = self.machine.on_disk().map(|location| location.location);
+        let location = self.machine.on_disk().map(|on_disk| on_disk.location);
         location.unwrap_or_else(|| "the application's state on disk".into())
     }
 
     pub(super) fn serve_ready_reads<P: Protocol>(&mut self, out: &mut Outbox<P>) {
         // A state machine on disk may be ahead of the entries replayed since the restart.
-        let applied_index = self.applied.max(self.stored_state.applied_index());
+        let applied_index = self.applied_index.max(self.stored_state.applied_index());
         while let Some(entry) = self.confirmed_reads.first_entry()
-            && *entry.key() <= self.applied
+            && *entry.key() <= self.applied_index
         {
             for (id, query) in entry.remove() {
-                let result = self.consult(|machine| machine.read(applied_index, &query));
+                let result = self.query_machine(|machine| machine.read(applied_index, &query));
                 let response = result.map_or(Answer::Refused(Refusal::Malformed), Answer::Done);
                 self.respond(id, response, out);
             }
@@ -223,7 +226,7 @@ impl<S: StateMachine + 'static> LogService<S> {
 
     /// Responds to the calls whose index a restored snapshot covers. Their outcome is unknown: the
     /// sessions may hold the results, but this node no longer knows which command belongs to which
-    /// call. Must run before `applied` advances to the snapshot's index.
+    /// call. Must run before `applied_index` advances to the snapshot's index.
     pub(super) fn fail_proposals_through<P: Protocol>(
         &mut self,
         snapshot_index: Index,
@@ -244,7 +247,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         {
             // A proposal keeps the calls whose entries are applied, which already have a response.
             let applied_count =
-                self.applied
+                self.applied_index
                     .next()
                     .0
                     .saturating_sub(oldest_proposal.first_index.0) as usize;

@@ -38,7 +38,7 @@ pub(super) struct Checkpoints {
 #[derive(Debug)]
 pub(super) struct Checkpoint {
     /// The last command that the state must have.
-    last_command: Index,
+    last_command_index: Index,
     manifest: Manifest,
     chunks: Vec<Bytes>,
 }
@@ -57,8 +57,8 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// only be truncated with a full snapshot.
     pub(super) fn try_checkpoint<P: Protocol>(&mut self, out: &mut Outbox<P>) -> bool {
         // Without an applied command, a restart could not tell this state from a lost one.
-        let last_command = self.machine.applied();
-        if last_command == Index::ZERO {
+        let last_command_index = self.machine.applied();
+        if last_command_index == Index::ZERO {
             return false;
         }
         let Some(durable_index) = self.make_durable() else {
@@ -67,7 +67,8 @@ impl<S: StateMachine + 'static> LogService<S> {
         (self.bytes_since_snapshot, self.is_snapshot_requested) = (Some(0), false);
         // Keep an older pending checkpoint until it is durable. If each newer one replaced it, a
         // state that always lags would never truncate its log.
-        let is_durable = |checkpoint: &mut Checkpoint| checkpoint.last_command <= durable_index;
+        let is_durable =
+            |checkpoint: &mut Checkpoint| checkpoint.last_command_index <= durable_index;
         let mut durable_checkpoint = self.checkpoints.pending.take_if(is_durable);
         if self.checkpoints.pending.is_none() {
             let marker = Bytes::from_static(CHECKPOINT_MARKER);
@@ -75,8 +76,8 @@ impl<S: StateMachine + 'static> LogService<S> {
             self.checkpoints.last_checkpoint_bytes =
                 Some(chunks.iter().map(|chunk| chunk.len() as u64).sum());
             self.checkpoints.pending = Some(Checkpoint {
-                last_command,
-                manifest: self.manifest(SnapshotId::of_checkpoint(self.node, self.applied)),
+                last_command_index,
+                manifest: self.manifest(SnapshotId::of_checkpoint(self.node, self.applied_index)),
                 chunks,
             });
             durable_checkpoint = self
@@ -109,22 +110,25 @@ impl<S: StateMachine + 'static> LogService<S> {
         if self.checkpoints.full_snapshot_index >= index || now < self.checkpoints.retry_at {
             return;
         }
-        if self.stored_state.applied_index() <= self.applied {
+        if self.stored_state.applied_index() <= self.applied_index {
             self.request_full_snapshot(out);
         } else if self.bytes_since_snapshot.is_some() {
             // After a restart the state may be ahead of the known commit index. Waiting for the
             // replay would deadlock if the quorum needs this follower. The later commands in the
             // state are committed, and the follower skips them just as this node does.
-            self.order_full_snapshot(SnapshotId::of_state_ahead(self.node, self.applied), out);
+            self.order_full_snapshot(
+                SnapshotId::of_state_ahead(self.node, self.applied_index),
+                out,
+            );
         }
     }
 
-    /// The state lacks commands up to `last_command`, which the log no longer has.
+    /// The state lacks commands up to `last_command_index`, which the log no longer has.
     #[cold]
-    pub(super) fn fail_state_behind_log(&mut self, last_command: Index) {
+    pub(super) fn fail_state_behind_log(&mut self, last_command_index: Index) {
         self.failure.get_or_insert(format!(
             "{} has applied entries up to {}, but the log was truncated after the state was \
-             durable up to {last_command}; put the current state back, or replace this node's \
+             durable up to {last_command_index}; put the current state back, or replace this node's \
              data directory and state with empty ones and let the node rejoin",
             self.state_location(),
             self.machine.applied()
@@ -146,7 +150,7 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// state's last command. All sessions expire, because they lack the commands in between.
     #[doc(hidden)]
     pub fn skip_to_state(&mut self) {
-        self.applied = self.applied.max(self.stored_state.applied_index());
+        self.applied_index = self.applied_index.max(self.stored_state.applied_index());
         self.sessions = super::Sessions::new(self.sessions_max());
     }
 }

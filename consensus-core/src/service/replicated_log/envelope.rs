@@ -18,11 +18,11 @@ pub(super) fn write(client: ClientId, sequence: Sequence, body: &[u8], out: &mut
 pub(super) fn decode(command: &[u8]) -> Option<(ClientId, Sequence, &[u8])> {
     let (client, after_client) = command.split_first_chunk::<16>()?;
     let mut sequence = 0u64;
-    for (i, byte) in after_client.iter().take(10).enumerate() {
-        sequence |= u64::from(byte & 0x7f).checked_shl(7 * i as u32)?;
+    for (byte_index, byte) in after_client.iter().take(10).enumerate() {
+        sequence |= u64::from(byte & 0x7f).checked_shl(7 * byte_index as u32)?;
         if *byte < 0x80 {
             let client = ClientId(u128::from_le_bytes(*client));
-            return Some((client, Sequence(sequence), &after_client[i + 1..]));
+            return Some((client, Sequence(sequence), &after_client[byte_index + 1..]));
         }
     }
     None

@@ -13,7 +13,7 @@ use core::time::Duration;
 
 /// A proposal is indexed only at this age, which is below the clients' default timeouts. A log that
 /// keeps up therefore pays for a queue, and for no map.
-const OVERDUE_AFTER: Duration = Duration::from_millis(500);
+const OVERDUE_AGE: Duration = Duration::from_millis(500);
 
 type CommandId = (ClientId, Sequence);
 
@@ -33,7 +33,7 @@ impl InFlightCalls {
     #[inline]
     pub(super) fn attach_or_insert(&mut self, now: Time, call: &Call) -> bool {
         while let Some(&(id, command_id, arrived_at)) = self.recent_calls.front()
-            && now.since(arrived_at) >= OVERDUE_AFTER
+            && now.since(arrived_at) >= OVERDUE_AGE
         {
             self.recent_calls.pop_front();
             self.overdue_commands.insert(command_id, id);

@@ -35,7 +35,7 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// which case only this call is rejected. Stopping the node would stop the whole cluster,
     /// because the client retries on each new leader.
     #[inline]
-    pub(super) fn consult<T>(&self, query: impl FnOnce(&S) -> T) -> Option<T> {
+    pub(super) fn query_machine<T>(&self, query: impl FnOnce(&S) -> T) -> Option<T> {
         let response = catch_panic(|| query(&self.machine));
         if response.is_err() {
             tracing::error!(
@@ -62,7 +62,7 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// the panic is deferred to the reader of the chunks, which reports that no snapshot was
     /// stored. Stopping the node would stop the whole cluster, again after every restart, because
     /// the snapshot is due at the same entry on every node.
-    pub(super) fn chunks(&self) -> Chunks {
+    pub(super) fn snapshot_chunks(&self) -> Chunks {
         match catch_panic(|| self.machine.snapshot()) {
             Ok(state_chunks) => Chunks::new(self.header_chunk().chain(state_chunks)),
             Err(panic) => Chunks::new(core::iter::once_with(move || -> Bytes {
@@ -76,7 +76,7 @@ impl<S: StateMachine + 'static> LogService<S> {
 impl<S: StateMachine + 'static> LogService<S> {
     /// Queries the state machine.
     #[inline]
-    pub(super) fn consult<T>(&self, query: impl FnOnce(&S) -> T) -> Option<T> {
+    pub(super) fn query_machine<T>(&self, query: impl FnOnce(&S) -> T) -> Option<T> {
         Some(query(&self.machine))
     }
 
@@ -86,7 +86,7 @@ impl<S: StateMachine + 'static> LogService<S> {
     }
 
     /// Takes a snapshot of the current state, to be written to a file.
-    pub(super) fn chunks(&self) -> Chunks {
+    pub(super) fn snapshot_chunks(&self) -> Chunks {
         Chunks::new(self.frozen())
     }
 }

@@ -36,12 +36,12 @@ mod tests {
 
     #[test]
     fn results_are_unchanged_when_their_memory_is_reused() {
-        let mut results = ResultBuffer::default();
+        let mut result_buffer = ResultBuffer::default();
         let mut retained_results = Vec::new();
         for result_index in 0..10_000usize {
             let expected_result =
                 alloc::vec![result_index as u8; result_index % (SHARED_RESULT_BYTES_MAX + 9)];
-            let result = results.copy(&expected_result);
+            let result = result_buffer.copy(&expected_result);
             assert_eq!(result, expected_result);
             if result_index % 97 == 0 {
                 retained_results.push((result, expected_result));

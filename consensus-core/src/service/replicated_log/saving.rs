@@ -21,8 +21,8 @@ const fn staggered_interval(interval_bytes: usize, node: NodeId) -> usize {
     if interval_bytes < STAGGERED_BYTES_MIN {
         return interval_bytes;
     }
-    let sixteenths = node.0.saturating_sub(1) as usize % 5;
-    interval_bytes.saturating_add(interval_bytes / 16 * sixteenths)
+    let extra_sixteenths = node.0.saturating_sub(1) as usize % 5;
+    interval_bytes.saturating_add(interval_bytes / 16 * extra_sixteenths)
 }
 
 /// The application name in `header`, the first chunk of a full snapshot. Releases before 0.1.3 wrote
@@ -37,14 +37,18 @@ pub fn application_of_snapshot(header: Bytes) -> Option<String> {
 }
 
 impl<S: StateMachine + 'static> LogService<S> {
-    /// Counts `bytes` as applied, and orders a snapshot if one is due or has been requested.
+    /// Counts `applied_bytes` as applied, and orders a snapshot if one is due or has been requested.
     #[inline]
-    pub(super) fn snapshot_if_due<P: Protocol>(&mut self, bytes: usize, out: &mut Outbox<P>) {
-        self.growth_bytes += bytes as u64;
+    pub(super) fn snapshot_if_due<P: Protocol>(
+        &mut self,
+        applied_bytes: usize,
+        out: &mut Outbox<P>,
+    ) {
+        self.growth_bytes += applied_bytes as u64;
         let Some(bytes_since_snapshot) = &mut self.bytes_since_snapshot else {
             return;
         };
-        *bytes_since_snapshot += bytes;
+        *bytes_since_snapshot += applied_bytes;
         let is_due = self.limits.snapshot_bytes > 0
             && *bytes_since_snapshot >= staggered_interval(self.limits.snapshot_bytes, self.node);
         if is_due || self.is_snapshot_requested {
@@ -67,8 +71,8 @@ impl<S: StateMachine + 'static> LogService<S> {
     }
 
     fn save_snapshot<P: Protocol>(&mut self, out: &mut Outbox<P>) {
-        // While the state machine is ahead of the replayed log, its state does not match `applied`.
-        if self.stored_state.applied_index() > self.applied {
+        // While the state machine is ahead of the replayed log, its state does not match `applied_index`.
+        if self.stored_state.applied_index() > self.applied_index {
             return;
         }
         if !self.needs_full_snapshot && self.try_checkpoint(out) {
@@ -87,7 +91,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             return;
         }
         (self.is_snapshot_requested, self.needs_full_snapshot) = (false, false);
-        let id = SnapshotId(u128::from(self.node.0) << 64 | u128::from(self.applied.0));
+        let id = SnapshotId(u128::from(self.node.0) << 64 | u128::from(self.applied_index.0));
         self.order_full_snapshot(id, out);
     }
 
@@ -97,17 +101,17 @@ impl<S: StateMachine + 'static> LogService<S> {
         (
             self.checkpoints.full_snapshot_index,
             self.checkpoints.pending,
-        ) = (self.applied, None);
-        let (manifest, chunks) = (self.manifest(id), self.chunks());
+        ) = (self.applied_index, None);
+        let (manifest, chunks) = (self.manifest(id), self.snapshot_chunks());
         out.snapshots.push(SnapshotOrder::Keep { manifest, chunks });
     }
 
     pub(super) fn manifest(&self, id: SnapshotId) -> Manifest {
         Manifest {
             id,
-            index: self.applied,
-            epoch: self.epoch,
-            members: self.members.clone(),
+            index: self.applied_index,
+            epoch: self.applied_epoch,
+            members: self.applied_membership.clone(),
             coming: Vec::new(),
             size: 0,
         }
@@ -123,6 +127,7 @@ impl<S: StateMachine + 'static> LogService<S> {
     }
 
     /// The state and the sessions as of [`applied`](Self::applied), in chunks.
+    #[doc(alias = "snapshot_chunks")]
     pub fn frozen(&self) -> impl Iterator<Item = Bytes> + Send + use<S> {
         self.header_chunk().chain(self.machine.snapshot())
     }
@@ -130,7 +135,7 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// The first chunk, with everything except the state machine's data. It is encoded lazily,
     /// because encoding thousands of sessions is slow.
     pub(super) fn header_chunk(&self) -> impl Iterator<Item = Bytes> + Send + use<S> {
-        let (applied_index, sessions) = (self.applied, self.sessions.snapshot());
+        let (applied_index, sessions) = (self.applied_index, self.sessions.snapshot());
         let mut trailer = Vec::new();
         self.stored_state
             .put(self.machine.applied(), &self.sessions, &mut trailer);
@@ -171,12 +176,12 @@ impl<S: StateMachine + 'static> LogService<S> {
         });
         let applied_index = Index::take(&mut header).map_err(|_| "the snapshot has no index")?;
         self.sessions = Sessions::take(&mut header).map_err(|_| "the snapshot has no sessions")?;
-        let (last_command, mut stored_state) = StoredState::take(&mut header)?;
+        let (last_command_index, mut stored_state) = StoredState::take(&mut header)?;
         // Skip the restore if the state machine's own disk already has this state or a later one.
         let has_state_on_disk =
-            last_command > Index::ZERO && last_command <= self.machine.applied();
+            last_command_index > Index::ZERO && last_command_index <= self.machine.applied();
         if !has_state_on_disk && (is_checkpoint || !may_replace_state) {
-            self.fail_state_behind_log(last_command);
+            self.fail_state_behind_log(last_command_index);
             return Err("the state on disk is older than the checkpoint");
         }
         if !has_state_on_disk {
@@ -184,13 +189,13 @@ impl<S: StateMachine + 'static> LogService<S> {
             let mut chunks = chunks.peekable();
             chunks.peek();
             self.machine.restore(chunks)?;
-            self.applied_at_start = Index::ZERO;
+            self.applied_index_at_start = Index::ZERO;
         }
         self.checkpoints.pending = None;
         stored_state.set_applied_index(self.machine.applied());
         self.stored_state = stored_state;
         self.fail_proposals_through(applied_index, out);
-        self.applied = applied_index;
+        self.applied_index = applied_index;
         self.serve_ready_reads(out);
         Ok(())
     }

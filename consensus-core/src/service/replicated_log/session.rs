@@ -30,7 +30,7 @@ pub enum Admission {
 struct Session {
     client: ClientId,
     /// The index of the entry that last used the session.
-    last_used: Index,
+    last_used_index: Index,
     /// The highest applied sequence.
     highest_sequence: Sequence,
     /// A sequence at or below this that is not in `results` is rejected as expired.
@@ -39,10 +39,10 @@ struct Session {
 }
 
 impl Session {
-    const fn new(client: ClientId, last_used: Index) -> Self {
+    const fn new(client: ClientId, last_used_index: Index) -> Self {
         Self {
             client,
-            last_used,
+            last_used_index,
             highest_sequence: Sequence(0),
             expired_through: Sequence(0),
             results: ResultCache::new(),
@@ -52,7 +52,7 @@ impl Session {
     #[inline]
     fn record(&mut self, sequence: Sequence, result: &[u8]) {
         self.highest_sequence = self.highest_sequence.max(sequence);
-        if self.results.bytes.len() - self.results.start > Sessions::RESULT_BYTES {
+        if self.results.bytes.len() - self.results.start_offset > Sessions::RESULT_BYTES {
             self.evict_excess_results();
         }
         self.results.push(sequence, result);
@@ -129,7 +129,7 @@ pub struct Sessions {
     /// Each session once, keyed by the index of an entry that used it. The key may be older than
     /// the last use. It is refreshed only when a session must expire, so that using a session costs
     /// nothing here.
-    by_last_use: BTreeSet<(Index, ClientId)>,
+    clients_by_last_use: BTreeSet<(Index, ClientId)>,
     sessions_max: usize,
 }
 
@@ -150,6 +150,7 @@ pub(super) struct SessionsSnapshot {
 
 impl Sessions {
     /// The maximum number of calls that one client may have in flight.
+    #[doc(alias = "CALLS_IN_FLIGHT_MAX")]
     pub const WINDOW: usize = 64;
 
     /// The maximum total size of a session's cached results, excluding the newest. A retry of a
@@ -166,7 +167,7 @@ impl Sessions {
     pub const fn new(sessions_max: usize) -> Self {
         Self {
             table: Table::new(),
-            by_last_use: BTreeSet::new(),
+            clients_by_last_use: BTreeSet::new(),
             sessions_max,
         }
     }
@@ -199,7 +200,7 @@ impl Sessions {
     /// Opens a session with the entry at `index`. If it is already open, only updates its last use.
     pub fn open(&mut self, index: Index, client: ClientId) {
         if let Some(session) = self.table.find_mut(client) {
-            session.last_used = index;
+            session.last_used_index = index;
             return;
         }
         self.insert(Session::new(client, index));
@@ -208,17 +209,22 @@ impl Sessions {
 
     fn insert(&mut self, session: Session) {
         self.table.remove(session.client);
-        self.by_last_use.insert((session.last_used, session.client));
+        self.clients_by_last_use
+            .insert((session.last_used_index, session.client));
         self.table.insert(session);
     }
 
-    /// Expires the least recently used session. No key in `by_last_use` is after its session's last
+    /// Expires the least recently used session. No key in `clients_by_last_use` is after its session's last
     /// use, so the first key that is up to date belongs to that session.
     fn expire_oldest(&mut self) -> bool {
-        while let Some((indexed_use, client)) = self.by_last_use.pop_first() {
-            match self.table.find(client).map(|session| session.last_used) {
-                Some(actual_use) if actual_use > indexed_use => {
-                    self.by_last_use.insert((actual_use, client));
+        while let Some((recorded_use_index, client)) = self.clients_by_last_use.pop_first() {
+            match self
+                .table
+                .find(client)
+                .map(|session| session.last_used_index)
+            {
+                Some(actual_use_index) if actual_use_index > recorded_use_index => {
+                    self.clients_by_last_use.insert((actual_use_index, client));
                 }
                 _ => return self.table.remove(client),
             }
@@ -229,6 +235,7 @@ impl Sessions {
     /// Executes the command at `index` unless it is a duplicate. `result` must be empty, and
     /// afterwards holds the output of `execute` or the cached result.
     #[inline]
+    #[doc(alias = "execute_once")]
     pub fn once(
         &mut self,
         index: Index,
@@ -240,7 +247,7 @@ impl Sessions {
         let Some(session) = self.table.find_mut(client) else {
             return Admission::Expired;
         };
-        session.last_used = index;
+        session.last_used_index = index;
         // The sequence is almost always new, in which case no lookup is needed.
         if sequence <= session.highest_sequence {
             if let Some(cached_result) = session.results.find(sequence) {
@@ -264,7 +271,7 @@ impl SessionsSnapshot {
         wire::put_varint(self.table.count() as u64, out);
         for session in self.table.sorted() {
             session.client.put(out);
-            session.last_used.put(out);
+            session.last_used_index.put(out);
             session.expired_through.put(out);
             wire::put_varint(session.results.count as u64, out);
             for (sequence, result_range) in session.results.iter() {
@@ -329,11 +336,11 @@ mod tests {
         index: u64,
         client: ClientId,
         sequence: u64,
-        bytes: &[u8],
+        result_bytes: &[u8],
     ) -> Outcome {
         let (mut result, sequence) = (Vec::new(), Sequence(sequence));
         let admission = sessions.once(Index(index), client, sequence, &mut result, |result| {
-            result.extend_from_slice(bytes);
+            result.extend_from_slice(result_bytes);
         });
         (admission, result)
     }
@@ -346,21 +353,22 @@ mod tests {
     fn retry_gets_the_stored_result_and_is_not_executed() {
         let mut sessions = with_open_session();
         assert_eq!(call(&mut sessions, 2, CLIENT, 1), executed(b"one"));
-        let retry = call_with_result(&mut sessions, 3, CLIENT, 1, b"two");
-        assert_eq!(retry, repeated(b"one"));
+        let retry_outcome = call_with_result(&mut sessions, 3, CLIENT, 1, b"two");
+        assert_eq!(retry_outcome, repeated(b"one"));
     }
 
     #[test]
     fn calls_in_flight_may_overtake_each_other() {
         let mut sessions = with_open_session();
-        let result = |sequence: u64| vec![sequence as u8; 100 * sequence as usize];
+        let result_for = |sequence: u64| vec![sequence as u8; 100 * sequence as usize];
         for sequence in [3, 1, 2] {
-            let outcome = call_with_result(&mut sessions, 2, CLIENT, sequence, &result(sequence));
-            assert_eq!(outcome, executed(&result(sequence)));
+            let outcome =
+                call_with_result(&mut sessions, 2, CLIENT, sequence, &result_for(sequence));
+            assert_eq!(outcome, executed(&result_for(sequence)));
         }
         for sequence in 1..=3 {
-            let retry = call(&mut sessions, 3, CLIENT, sequence);
-            assert_eq!(retry, repeated(&result(sequence)));
+            let retry_outcome = call(&mut sessions, 3, CLIENT, sequence);
+            assert_eq!(retry_outcome, repeated(&result_for(sequence)));
         }
     }
 
@@ -399,7 +407,7 @@ mod tests {
     /// reordered, or have gaps.
     #[test]
     fn the_oldest_result_is_evicted_in_any_call_order() {
-        let orders: [fn(u64) -> u64; 4] = [
+        let call_orders: [fn(u64) -> u64; 4] = [
             |call_number| call_number,
             |call_number| call_number ^ 1,
             |call_number| call_number + call_number / 90,
@@ -411,12 +419,12 @@ mod tests {
                 }
             },
         ];
-        for order in orders {
+        for sequence_for in call_orders {
             let mut session = Session::new(CLIENT, Index(1));
             let (mut model, mut expired_through) =
                 (alloc::collections::VecDeque::new(), Sequence(0));
             for call_number in 4..900 {
-                let sequence = Sequence(order(call_number));
+                let sequence = Sequence(sequence_for(call_number));
                 let result = vec![call_number as u8; call_number as usize % 7];
                 session.record(sequence, &result);
                 model.push_back((sequence, result));
@@ -471,18 +479,18 @@ mod tests {
     fn evicting_large_results_does_not_change_which_commands_execute() {
         let (mut sessions, mut evicted_count) = (with_open_session(), 0);
         let (mut model, mut expired_through) = (alloc::collections::VecDeque::new(), 0);
-        let mut random = 1_u64;
+        let mut rng_state = 1_u64;
         for step in 1..=20_000_u64 {
-            random = random
+            rng_state = rng_state
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);
-            let offset = match random >> 60 {
-                0 => (random >> 33) % 90,
-                1..=5 => (random >> 33) % 4,
+            let offset = match rng_state >> 60 {
+                0 => (rng_state >> 33) % 90,
+                1..=5 => (rng_state >> 33) % 4,
                 _ => 0,
             };
             let sequence = (step / 2 + 100 - offset).max(1);
-            let result = vec![1; (random >> 40) as usize % 3000];
+            let result = vec![1; (rng_state >> 40) as usize % 3000];
             let (admission, _) = call_with_result(&mut sessions, step, CLIENT, sequence, &result);
             let is_new = sequence > expired_through && !model.contains(&sequence);
             assert_eq!(admission == Admission::Executed, is_new, "call {sequence}");
@@ -568,13 +576,16 @@ mod tests {
             }
             for client in (0..23).map(|client| client << 100) {
                 let is_open = model.iter().any(|(id, _)| *id == client);
-                let last_used = sessions
+                let last_used_index = sessions
                     .table
                     .find(ClientId(client))
-                    .map(|session| session.last_used);
+                    .map(|session| session.last_used_index);
                 let model_entry = model.iter().find(|(id, _)| *id == client);
-                assert_eq!(last_used, model_entry.map(|(_, used_at)| Index(*used_at)));
-                assert_eq!(last_used.is_some(), is_open);
+                assert_eq!(
+                    last_used_index,
+                    model_entry.map(|(_, used_at)| Index(*used_at))
+                );
+                assert_eq!(last_used_index.is_some(), is_open);
             }
             assert_eq!(sessions.count(), model.len());
         }

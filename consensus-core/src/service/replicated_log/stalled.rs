@@ -25,21 +25,24 @@ impl<S: StateMachine + 'static> LogService<S> {
     #[cold]
     pub(super) fn schedule_stall_check(&mut self, now: Time) {
         let has_old_proposal = self.appended_proposals.iter().any(|proposal| {
-            proposal.epoch < self.newest_epoch && proposal.is_waiting(self.applied)
+            proposal.epoch < self.newest_epoch && proposal.is_waiting(self.applied_index)
         });
         let has_old_calls = has_old_proposal || !self.confirmed_reads.is_empty();
         self.stall_check = (self.leader.is_some() && has_old_calls).then_some(StallCheck {
             due_at: now + STALL_TIMEOUT,
-            applied_index: self.applied,
+            applied_index: self.applied_index,
         });
     }
 
     /// Ends the calls of earlier epochs if a check is due and the log has not advanced.
     pub(super) fn end_stalled_calls<P: Protocol>(&mut self, now: Time, out: &mut Outbox<P>) {
-        let Some(check) = self.stall_check.take_if(|check| check.due_at <= now) else {
+        let Some(stall_check) = self
+            .stall_check
+            .take_if(|stall_check| stall_check.due_at <= now)
+        else {
             return;
         };
-        if self.applied > check.applied_index {
+        if self.applied_index > stall_check.applied_index {
             return self.schedule_stall_check(now);
         }
         // Not a rejection: a later leader may still find these entries on another node.

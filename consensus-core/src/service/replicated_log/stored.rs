@@ -44,8 +44,8 @@ impl StoredState {
 
     /// Appends to a snapshot the index of the last applied command, and the commands whose results
     /// are lost. The index of an in-memory state machine is zero.
-    pub(super) fn put(&self, last_command: Index, sessions: &Sessions, out: &mut Vec<u8>) {
-        last_command.put(out);
+    pub(super) fn put(&self, last_command_index: Index, sessions: &Sessions, out: &mut Vec<u8>) {
+        last_command_index.put(out);
         // Omit results that the sessions have evicted, which can no longer be requested.
         let lost_results = self.lost_results.iter();
         let lost_results: Vec<_> = lost_results
@@ -66,17 +66,17 @@ impl StoredState {
             return Ok((Index::ZERO, stored_state));
         }
         let mut decode_fields = || {
-            let last_command = Index::take(input)?;
+            let last_command_index = Index::take(input)?;
             for _ in 0..input.count(17, "lost results")? {
                 let client = ClientId::take(input)?;
                 stored_state
                     .lost_results
                     .insert((client, Sequence::take(input)?));
             }
-            Ok(last_command)
+            Ok(last_command_index)
         };
-        let last_command = decode_fields()
+        let last_command_index = decode_fields()
             .map_err(|_: crate::DecodeError| "the snapshot does not record its applied index")?;
-        Ok((last_command, stored_state))
+        Ok((last_command_index, stored_state))
     }
 }

@@ -205,9 +205,9 @@ mod tests {
     }
 
     /// A shard with the keys b, d and f, of which transaction 1 has taken a cut.
-    struct Shard(Cuts, BTreeMap<Bytes, Item>);
+    struct ShardFixture(Cuts, BTreeMap<Bytes, Item>);
 
-    impl Shard {
+    impl ShardFixture {
         fn new() -> Self {
             let mut shard = Self(Cuts::new(HOLD_TIMEOUT), BTreeMap::new());
             for key in ["b", "d", "f"] {
@@ -235,12 +235,12 @@ mod tests {
             &mut self,
             sequence: u64,
             after_key: Option<&'static str>,
-            bytes: usize,
+            page_bytes_max: usize,
         ) -> Option<Bytes> {
             let after_key = after_key.map(Bytes::from);
             let page = self
                 .0
-                .page(&self.1, transaction(sequence), after_key, bytes)?;
+                .page(&self.1, transaction(sequence), after_key, page_bytes_max)?;
             let page = page.into_iter();
             let words = page.flat_map(|(key, item)| [key, item.value.unwrap_or_default()]);
             Some(words.collect::<Vec<_>>().join(&b' ').into())
@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn a_scan_sees_no_later_write_and_frees_scanned_items() {
-        let mut shard = Shard::new();
+        let mut shard = ShardFixture::new();
         for key in ["a", "b", "c", "d", "d", "g"] {
             shard.write(key, "new");
         }
@@ -267,7 +267,7 @@ mod tests {
 
     #[test]
     fn cuts_are_limited_in_number_and_expire_when_idle() {
-        let mut shard = Shard::new();
+        let mut shard = ShardFixture::new();
         (2..=CUTS_MAX as u64 + 1).for_each(|sequence| shard.cut(sequence));
         assert_eq!(shard.page(1, None, 1), None);
         shard.0.expire(Time::default() + CUT_IDLE_TIMEOUT / 2);
@@ -279,7 +279,7 @@ mod tests {
     /// When this shard resumes writes, other shards may not have been held yet.
     #[test]
     fn an_expired_hold_drops_its_cut() {
-        let mut shard = Shard::new();
+        let mut shard = ShardFixture::new();
         shard.0.hold(transaction(2));
         assert_eq!(
             shard.0.expire(Time::default() + HOLD_TIMEOUT),

@@ -90,7 +90,7 @@ struct Read {
 struct PendingCall {
     id: CallId,
     /// The size of the call's body.
-    bytes: usize,
+    body_bytes: usize,
     started_at: Time,
     task: Task,
     /// The unanswered requests of the current attempt, and the shard of each.
@@ -99,7 +99,7 @@ struct PendingCall {
     latest_send_first_id: u64,
     /// Whether a request for this transaction has timed out, so that it may have committed.
     may_have_committed: bool,
-    conflicts: u32,
+    conflict_count: u32,
     /// The number of timeouts so far.
     timeout_count: u32,
     /// When the call is next retried or timed out.
@@ -119,7 +119,7 @@ pub(super) struct Gateway {
     /// The total body size of the pending calls.
     pending_bytes: usize,
     /// Maps each request ID to its call.
-    call_of_request: BTreeMap<u64, u64>,
+    call_numbers_by_request: BTreeMap<u64, u64>,
     call_numbers: BTreeMap<CallId, u64>,
     deadlines: BTreeSet<(Time, u64)>,
     /// Each call without a session occupies a slot, and a shard remembers the last call of each
@@ -173,7 +173,7 @@ impl Gateway {
             last_id: first_call_number(boot),
             pending_calls: BTreeMap::new(),
             pending_bytes: 0,
-            call_of_request: BTreeMap::new(),
+            call_numbers_by_request: BTreeMap::new(),
             call_numbers: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             slot_count: 0,
@@ -222,8 +222,8 @@ impl Gateway {
                 after,
                 bytes,
             } => {
-                let is_known = (1..=self.shard_count).contains(&shard.0);
-                return is_known
+                let is_valid_shard = (1..=self.shard_count).contains(&shard.0);
+                return is_valid_shard
                     .then_some(Task::Scan(shard, ShardRequest::Scan { cut, after, bytes }));
             }
             Operation::Transact { steps } if steps.is_empty() => return None,
@@ -262,13 +262,13 @@ impl Gateway {
         self.call_numbers.insert(id, call_number);
         let pending_call = PendingCall {
             id,
-            bytes: body_bytes,
+            body_bytes,
             started_at: now,
             task,
             outstanding_requests: SortedMap::new(),
             latest_send_first_id: 0,
             may_have_committed: false,
-            conflicts: 0,
+            conflict_count: 0,
             timeout_count: 0,
             deadline: now,
         };
@@ -285,11 +285,11 @@ impl Gateway {
 
     fn remove_call(&mut self, call_number: u64) {
         if let Some(call) = self.pending_calls.remove(&call_number) {
-            self.pending_bytes -= call.bytes;
+            self.pending_bytes -= call.body_bytes;
             self.call_numbers.remove(&call.id);
             self.deadlines.remove(&(call.deadline, call_number));
-            for id in call.outstanding_requests.keys() {
-                self.call_of_request.remove(id);
+            for request_id in call.outstanding_requests.keys() {
+                self.call_numbers_by_request.remove(request_id);
             }
         }
     }
@@ -335,8 +335,8 @@ impl Gateway {
         let Some(call) = self.pending_calls.get_mut(&call_number) else {
             return;
         };
-        for id in core::mem::take(&mut call.outstanding_requests).keys() {
-            self.call_of_request.remove(id);
+        for request_id in core::mem::take(&mut call.outstanding_requests).keys() {
+            self.call_numbers_by_request.remove(request_id);
         }
         if let Task::Read(read) = &mut call.task {
             read.replies.clear();
@@ -394,7 +394,7 @@ impl Gateway {
                 vec![transact_request(ClientId(0), Sequence(0), steps.collect())]
             }
             Task::Read(read) => {
-                let request = |keys| match read.mode {
+                let request_for = |keys| match read.mode {
                     ReadMode::FetchLockedValues(transaction) => {
                         ShardRequest::Seen { transaction, keys }
                     }
@@ -405,7 +405,7 @@ impl Gateway {
                 keys_by_shard.retain(|shard, _| !read.replies.contains_key(shard));
                 let keys_by_shard = keys_by_shard.into_iter();
                 keys_by_shard
-                    .map(|(shard, keys)| (shard, request(keys)))
+                    .map(|(shard, keys)| (shard, request_for(keys)))
                     .collect()
             }
         };
@@ -420,12 +420,16 @@ impl Gateway {
         let mut longest_body_bytes = 0;
         for (shard, request) in requests {
             self.last_id += 1;
-            let id = self.last_id;
-            call.outstanding_requests.insert(id, shard);
-            self.call_of_request.insert(id, call_number);
+            let request_id = self.last_id;
+            call.outstanding_requests.insert(request_id, shard);
+            self.call_numbers_by_request.insert(request_id, call_number);
             let body = encode(&request);
             longest_body_bytes = longest_body_bytes.max(body.len());
-            out.requests.push(Request::Ask { shard, id, body });
+            out.requests.push(Request::Ask {
+                shard,
+                id: request_id,
+                body,
+            });
         }
         let backoff_exponent = call
             .timeout_count
@@ -511,22 +515,25 @@ impl Gateway {
     pub(super) fn on_reply(
         &mut self,
         now: Time,
-        id: u64,
+        request_id: u64,
         body: Option<Bytes>,
         out: &mut GatewayOutput<'_>,
     ) {
-        let Some(call_number) = self.call_of_request.remove(&id) else {
+        let Some(call_number) = self.call_numbers_by_request.remove(&request_id) else {
             return;
         };
         let Some(call) = self.pending_calls.get_mut(&call_number) else {
             return;
         };
-        let shard = call.outstanding_requests.remove(&id).unwrap_or_default();
-        let is_newest = id >= call.latest_send_first_id;
+        let shard = call
+            .outstanding_requests
+            .remove(&request_id)
+            .unwrap_or_default();
+        let is_from_latest_send = request_id >= call.latest_send_first_id;
         let reply = match body.map(Reply::decode) {
             Some(Ok(reply)) => reply,
             // The shard has moved to another host, which this machine now knows.
-            None if is_newest => return self.send_requests(now, call_number, out),
+            None if is_from_latest_send => return self.send_requests(now, call_number, out),
             None | Some(Err(_)) => return,
         };
         let is_final = match &reply {
@@ -536,12 +543,18 @@ impl Gateway {
             Reply::Conflict {} | Reply::Members { .. } => false,
         };
         // A later request is in flight and may still succeed.
-        if !is_final && !is_newest {
+        if !is_final && !is_from_latest_send {
             return;
         }
         match (reply, &mut call.task) {
-            (Reply::Found { items, locked }, Task::Read(read)) => {
-                read.replies.insert(shard, (items, locked));
+            (
+                Reply::Found {
+                    items,
+                    locked: is_locked,
+                },
+                Task::Read(read),
+            ) => {
+                read.replies.insert(shard, (items, is_locked));
                 if read.replies.len() >= read.shard_count {
                     self.finish_round(now, call_number, out);
                 }
@@ -611,7 +624,7 @@ impl Gateway {
     fn finish_round(&mut self, now: Time, call_number: u64, out: &mut GatewayOutput<'_>) {
         let Some(PendingCall {
             task: Task::Read(read),
-            conflicts: conflict_count,
+            conflict_count,
             ..
         }) = self.pending_calls.get_mut(&call_number)
         else {
@@ -646,8 +659,8 @@ impl Gateway {
     fn retry_after_conflict(&mut self, now: Time, call_number: u64) {
         self.end_attempt(call_number);
         if let Some(call) = self.pending_calls.get_mut(&call_number) {
-            let delay = CONFLICT_DELAY * (1 << call.conflicts.min(6));
-            call.conflicts += 1;
+            let delay = CONFLICT_DELAY * (1 << call.conflict_count.min(6));
+            call.conflict_count += 1;
             let jitter = (call_number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u32;
             self.schedule(call_number, now + delay + delay * jitter / 256);
         }

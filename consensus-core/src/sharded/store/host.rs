@@ -48,8 +48,8 @@ struct PendingRead {
 struct PageRequest {
     requester: Requester,
     cut: Transaction,
-    after: Option<Bytes>,
-    bytes: usize,
+    after_key: Option<Bytes>,
+    page_bytes_max: usize,
 }
 
 /// A transaction that this shard coordinates.
@@ -192,13 +192,17 @@ impl HostedShard {
             Ok(ShardRequest::Seen { transaction, keys }) => {
                 self.begin_read(requester, keys, Some(transaction), requests);
             }
-            Ok(ShardRequest::Scan { cut, after, bytes }) => {
-                let bytes = self.read_bytes_max.min(bytes as usize);
+            Ok(ShardRequest::Scan {
+                cut,
+                after: after_key,
+                bytes: page_bytes_max,
+            }) => {
+                let page_bytes_max = self.read_bytes_max.min(page_bytes_max as usize);
                 let scan = PageRequest {
                     requester,
                     cut,
-                    after,
-                    bytes,
+                    after_key,
+                    page_bytes_max,
                 };
                 // Confirm leadership first. A new leader does not hold the shard for this cut, and
                 // may have allowed writes too early.
@@ -206,11 +210,14 @@ impl HostedShard {
                 self.scans.insert(token, scan);
             }
             Ok(ShardRequest::Members {}) => self.read_membership(requester, requests),
-            Ok(ShardRequest::Change { since, change }) => {
+            Ok(ShardRequest::Change {
+                since: expected_index,
+                change,
+            }) => {
                 let (shard, change) = (self.shard, Box::new(change));
                 requests.push(Request::ChangeMembers {
                     shard,
-                    since,
+                    since: expected_index,
                     change,
                 });
                 self.read_membership(requester, requests);
@@ -365,7 +372,7 @@ impl HostedShard {
     fn begin(
         &mut self,
         active_transaction: ActiveTransaction,
-        work: Vec<(NodeId, Bytes)>,
+        shard_work: Vec<(NodeId, Bytes)>,
         requests: &mut Vec<Request>,
     ) {
         let token = self.next_token();
@@ -374,7 +381,13 @@ impl HostedShard {
                 .insert(active_transaction.client, token);
         }
         self.active_transactions.insert(token, active_transaction);
-        self.request(atomic_commit::Request::Begin { token, work }, requests);
+        self.request(
+            atomic_commit::Request::Begin {
+                token,
+                work: shard_work,
+            },
+            requests,
+        );
     }
 
     /// Records a transaction's rejection in the log before the client learns of it.
@@ -576,7 +589,9 @@ impl HostedShard {
             return self.reply(read.requester, &reply, requests);
         }
         if let Some(scan) = self.scans.remove(&token) {
-            let items = self.store.scan(scan.cut, scan.after, scan.bytes);
+            let items = self
+                .store
+                .scan(scan.cut, scan.after_key, scan.page_bytes_max);
             return self.reply(
                 scan.requester,
                 &page_reply(items, self.read_bytes_max),

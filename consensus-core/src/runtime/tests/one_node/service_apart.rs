@@ -30,10 +30,10 @@ async fn a_service_that_is_many_bytes_behind_holds_back_the_log_but_not_urgent_m
         receive(fixture.node.inbox(), Message::Store { number: 7 }).await;
         run_until_idle().await;
     }
-    let records_before = fixture.disk.record_count();
+    let record_count_before = fixture.disk.record_count();
     fixture
         .completion
-        .durable(GroupId(0), Lsn(records_before as u64));
+        .durable(GroupId(0), Lsn(record_count_before as u64));
     let message_id = 1 << 48 | 1 << 32 | 1;
     receive(fixture.node.inbox(), Message::Stored { number: message_id }).await;
     run_until_idle().await;
@@ -47,7 +47,7 @@ async fn a_service_that_is_many_bytes_behind_holds_back_the_log_but_not_urgent_m
     run_until_idle().await;
     assert_eq!(
         fixture.disk.record_count(),
-        records_before,
+        record_count_before,
         "log messages wait"
     );
     let received_count = fixture
@@ -60,7 +60,7 @@ async fn a_service_that_is_many_bytes_behind_holds_back_the_log_but_not_urgent_m
     assert_eq!(blocked_call.await, Answer::Done(body("block")));
     assert_eq!(reply.await, Answer::Done(body("a")));
     wait_until("the log makes progress", || {
-        fixture.disk.record_count() > records_before
+        fixture.disk.record_count() > record_count_before
     })
     .await;
 }
@@ -87,10 +87,10 @@ async fn a_node_resumes_reading_when_its_service_has_handled_enough_of_a_batch()
         receive(fixture.node.inbox(), Message::Store { number: 7 }).await;
         run_until_idle().await;
     }
-    let records_before = fixture.disk.record_count();
+    let record_count_before = fixture.disk.record_count();
     fixture
         .completion
-        .durable(GroupId(0), Lsn(records_before as u64));
+        .durable(GroupId(0), Lsn(record_count_before as u64));
     for call_number in 1..=2 {
         let message_id = 1 << 48 | 1 << 32 | call_number;
         receive(fixture.node.inbox(), Message::Stored { number: message_id }).await;
@@ -98,7 +98,7 @@ async fn a_node_resumes_reading_when_its_service_has_handled_enough_of_a_batch()
     run_until_idle().await;
     receive(fixture.node.inbox(), Message::Store { number: 8 }).await;
     wait_until("the log makes progress", || {
-        fixture.disk.record_count() > records_before
+        fixture.disk.record_count() > record_count_before
     })
     .await;
     drop(blocker_guard);
@@ -180,9 +180,9 @@ async fn one_of_many_services_hangs_and_another_responds() {
     let blocker_guard = blocker.lock().unwrap_or_else(PoisonError::into_inner);
     let blocked_call = call(&hung_node, "block");
     for _ in 0..100 {
-        let reply = tokio::spawn(call(&healthy_node, "busy"));
-        wait_until("it responds", || reply.is_finished()).await;
-        assert_eq!(reply.await.expect("no panic"), busy_response);
+        let call_task = tokio::spawn(call(&healthy_node, "busy"));
+        wait_until("it responds", || call_task.is_finished()).await;
+        assert_eq!(call_task.await.expect("no panic"), busy_response);
     }
     drop(blocker_guard);
     assert_eq!(blocked_call.await, Answer::Done(body("block")));

@@ -14,13 +14,13 @@ fn a_repeated_compare_and_set_finds_its_own_write() {
     fixture.call(&compare_and_set(1, "x"));
     let read_token = fixture.expect_read();
     fixture.complete_read(read_token, 2, &own_value);
-    assert_eq!(fixture.take_outcome(), written(2));
+    assert_eq!(fixture.take_outcome(), written_outcome(2));
     // A different value with the same identity is a different call.
     let mut fixture = new_fixture(1);
     fixture.call(&compare_and_set(1, "y"));
     let read_token = fixture.expect_read();
     fixture.complete_read(read_token, 2, &own_value);
-    assert_eq!(fixture.take_outcome(), mismatch(2));
+    assert_eq!(fixture.take_outcome(), mismatch_outcome(2));
 }
 
 /// The client has retried on another node meanwhile, as `cargo xtask kv` does.
@@ -43,7 +43,7 @@ fn a_repeated_put_finds_its_own_write() {
         }
         let read_token = fixture.expect_read();
         fixture.complete_read(read_token, 2, &own_value);
-        assert_eq!(fixture.take_outcome(), written(2));
+        assert_eq!(fixture.take_outcome(), written_outcome(2));
         fixture.call(&put("y"));
         assert_eq!(fixture.expect_proposal().1, 3, "the next call is another");
     }
@@ -57,7 +57,7 @@ fn a_put_with_the_identity_of_an_earlier_put_is_written() {
     fixture.call(&put("x"));
     let (token, _, first_value) = fixture.expect_proposal();
     fixture.deliver_chosen(Some(token), 2, &first_value);
-    assert_eq!(fixture.take_outcome(), written(2));
+    assert_eq!(fixture.take_outcome(), written_outcome(2));
     let newer_value = rival_proposal(3, 3, Some(&first_value));
 
     // This node has not learned the later value.

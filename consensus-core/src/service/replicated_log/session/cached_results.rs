@@ -12,9 +12,9 @@ use core::ops::Range;
 pub(super) struct ResultCache {
     pub(super) bytes: Vec<u8>,
     /// The offset of the oldest result in the buffer. Its delta is relative to `base_sequence`.
-    pub(super) start: usize,
+    pub(super) start_offset: usize,
     base_sequence: Sequence,
-    /// The number of evicted results that are still in the buffer after `start`. `count` is the
+    /// The number of evicted results that are still in the buffer after `start_offset`. `count` is the
     /// number of live results.
     evicted_count: u32,
     pub(super) count: usize,
@@ -45,7 +45,7 @@ impl ResultCache {
     pub(super) const fn new() -> Self {
         Self {
             bytes: Vec::new(),
-            start: 0,
+            start_offset: 0,
             base_sequence: Sequence(0),
             evicted_count: 0,
             count: 0,
@@ -75,9 +75,9 @@ impl ResultCache {
 
     /// Compacts the buffer if that frees at least a quarter of its capacity.
     fn compact_buffer(&mut self) {
-        if self.start >= self.bytes.capacity() / 4 {
-            self.bytes.drain(..self.start);
-            self.start = 0;
+        if self.start_offset >= self.bytes.capacity() / 4 {
+            self.bytes.drain(..self.start_offset);
+            self.start_offset = 0;
         }
     }
 
@@ -100,17 +100,23 @@ impl ResultCache {
 
     pub(super) fn drop_evicted(&mut self) {
         for _ in 0..self.evicted_count {
-            if let Some((sequence, result_range)) = self.decode_at(self.start, self.base_sequence) {
-                (self.start, self.base_sequence) = (result_range.end, sequence);
+            if let Some((sequence, result_range)) =
+                self.decode_at(self.start_offset, self.base_sequence)
+            {
+                (self.start_offset, self.base_sequence) = (result_range.end, sequence);
             }
         }
         self.evicted_count = 0;
     }
 
-    /// Decodes the result at offset `start`. `base_sequence` is the sequence of the previous result.
+    /// Decodes the result at offset `start_offset`. `base_sequence` is the sequence of the previous result.
     #[inline]
-    fn decode_at(&self, start: usize, base_sequence: Sequence) -> Option<(Sequence, Range<usize>)> {
-        let mut bytes = self.bytes[start..].iter().copied();
+    fn decode_at(
+        &self,
+        start_offset: usize,
+        base_sequence: Sequence,
+    ) -> Option<(Sequence, Range<usize>)> {
+        let mut bytes = self.bytes[start_offset..].iter().copied();
         let delta = read_varint(&mut bytes)?;
         let delta = (delta >> 1) ^ (delta & 1).wrapping_neg();
         let result_bytes = read_varint(&mut bytes)? as usize;
@@ -122,7 +128,7 @@ impl ResultCache {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (Sequence, Range<usize>)> + '_ {
-        let mut cursor = (self.base_sequence, self.start);
+        let mut cursor = (self.base_sequence, self.start_offset);
         let entries = core::iter::from_fn(move || {
             let (sequence, result_range) = self.decode_at(cursor.1, cursor.0)?;
             cursor = (sequence, result_range.end);

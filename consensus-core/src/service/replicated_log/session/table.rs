@@ -25,7 +25,7 @@ pub(super) struct Table {
     /// Initially empty, then a power of two in length. Most groups have few sessions, and a node
     /// may have thousands of groups.
     partitions: Vec<Arc<Partition>>,
-    count: usize,
+    session_count: usize,
 }
 
 type Partition = hashed::Table<ClientId, Session>;
@@ -61,12 +61,12 @@ impl Table {
     pub(super) const fn new() -> Self {
         Self {
             partitions: Vec::new(),
-            count: 0,
+            session_count: 0,
         }
     }
 
     pub(super) const fn count(&self) -> usize {
-        self.count
+        self.session_count
     }
 
     /// The partition for `hash`. Uses the middle bits, because the hash table within a partition
@@ -98,12 +98,12 @@ impl Table {
 
     /// Adds the session of a client that has none yet.
     pub(super) fn insert(&mut self, session: Session) {
-        if self.count >= SESSIONS_PER_PARTITION * self.partitions.len()
+        if self.session_count >= SESSIONS_PER_PARTITION * self.partitions.len()
             && self.partitions.len() < PARTITIONS_MAX
         {
             self.split();
         }
-        self.count += 1;
+        self.session_count += 1;
         self.insert_into_partition(session);
     }
 
@@ -133,7 +133,7 @@ impl Table {
             return false;
         };
         let is_removed = partition.remove(hash, &client).is_some();
-        self.count -= usize::from(is_removed);
+        self.session_count -= usize::from(is_removed);
         is_removed
     }
 
@@ -151,8 +151,8 @@ impl Table {
     #[cfg(test)]
     pub(super) fn count_not_shared_with(&self, other: &Self) -> usize {
         let partitions = self.partitions.iter().zip(&other.partitions);
-        let unshared_partitions =
-            partitions.filter(|(partition, other)| !Arc::ptr_eq(partition, other));
+        let unshared_partitions = partitions
+            .filter(|(partition, other_partition)| !Arc::ptr_eq(partition, other_partition));
         unshared_partitions
             .map(|(partition, _)| partition.len())
             .sum()

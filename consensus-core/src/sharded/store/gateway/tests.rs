@@ -1,14 +1,14 @@
 use super::*;
 
-const SHARDS: u16 = 2;
+const SHARD_COUNT: u16 = 2;
 
 fn one_key_per_shard() -> Vec<Bytes> {
-    let key = |shard| {
+    let key_in_shard = |shard| {
         let keys = (0..=u8::MAX).map(|byte| Bytes::from(vec![byte]));
-        let mut keys = keys.filter(|key| shard_of(key, SHARDS) == NodeId(shard));
+        let mut keys = keys.filter(|key| shard_of(key, SHARD_COUNT) == NodeId(shard));
         keys.next().expect("every shard has keys")
     };
-    vec![key(1), key(2)]
+    vec![key_in_shard(1), key_in_shard(2)]
 }
 
 fn read_call() -> Call {
@@ -36,7 +36,7 @@ fn shard_requests(requests: &mut Vec<Request>) -> Vec<(u64, ShardRequest)> {
 /// The shard that does not know the transaction replies first.
 #[test]
 fn a_read_that_fails_at_one_shard_restarts_at_all_shards() {
-    let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
+    let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
     let mut out = GatewayOutput {
         requests: &mut requests,
@@ -120,7 +120,7 @@ const TRANSACTION: Transaction = Transaction {
 #[test]
 fn a_large_transaction_completes_over_a_slow_link() {
     const REQUEST_TRANSFER_TIME: Duration = Duration::from_millis(1_600);
-    let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
+    let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
     let mut out = GatewayOutput {
         requests: &mut requests,
@@ -160,7 +160,7 @@ fn a_large_transaction_completes_over_a_slow_link() {
 /// A machine that no longer hosts the shard drops the request.
 #[test]
 fn only_the_first_resend_of_a_large_transaction_is_prompt() {
-    let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
+    let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
     let mut out = GatewayOutput {
         requests: &mut requests,
@@ -177,7 +177,7 @@ fn only_the_first_resend_of_a_large_transaction_is_prompt() {
         "{third_send_at}"
     );
     // The shard's host has crashed, and another machine has taken over.
-    let target_shard = shard_of(b"key", SHARDS);
+    let target_shard = shard_of(b"key", SHARD_COUNT);
     gateway.on_shard_restarted(second_send_at, NodeId(3 - target_shard.0), &mut out);
     assert_eq!(shard_requests(out.requests), []);
     gateway.on_shard_restarted(second_send_at, target_shard, &mut out);
@@ -187,7 +187,7 @@ fn only_the_first_resend_of_a_large_transaction_is_prompt() {
 /// The shard remembers one call per slot, so that a resent request is executed once.
 #[test]
 fn a_write_without_a_session_holds_a_slot_until_it_has_a_result() {
-    let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
+    let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
     let mut out = GatewayOutput {
         requests: &mut requests,
@@ -214,18 +214,22 @@ fn a_write_without_a_session_holds_a_slot_until_it_has_a_result() {
     begin_call(&mut gateway, 1, &mut out);
     begin_call(&mut gateway, 2, &mut out);
     let first_batch = sent_slots(&mut out);
-    let [(request_id, 1, first_call), (_, 2, second_call)] = first_batch[..] else {
+    let [
+        (request_id, 1, first_call_number),
+        (_, 2, second_call_number),
+    ] = first_batch[..]
+    else {
         panic!("they are two: {first_batch:?}");
     };
     let now = gateway.next_deadline().expect("it asks again");
     gateway.wake(now, &mut out);
     let resent_batch = sent_slots(&mut out);
-    let [(_, 1, first_resent_call), (_, 2, second_resent_call)] = resent_batch[..] else {
+    let [(_, 1, first_resent_number), (_, 2, second_resent_number)] = resent_batch[..] else {
         panic!("they are the same: {resent_batch:?}");
     };
     assert_eq!(
-        (first_resent_call, second_resent_call),
-        (first_call, second_call)
+        (first_resent_number, second_resent_number),
+        (first_call_number, second_call_number)
     );
 
     // The first reply completes the first call, and frees its slot.
@@ -239,7 +243,7 @@ fn a_write_without_a_session_holds_a_slot_until_it_has_a_result() {
     begin_call(&mut gateway, 4, &mut out);
     let next_batch = sent_slots(&mut out);
     assert!(
-        matches!(next_batch[..], [(_, 1, third_call), (_, 3, _)] if third_call > second_call),
+        matches!(next_batch[..], [(_, 1, third_call_number), (_, 3, _)] if third_call_number > second_call_number),
         "the second call may be under way yet: {next_batch:?}"
     );
 }
@@ -247,7 +251,7 @@ fn a_write_without_a_session_holds_a_slot_until_it_has_a_result() {
 /// On a slow link, the first reply arrives long before the reply to the newest request.
 #[test]
 fn a_read_round_uses_the_first_reply_of_each_shard() {
-    let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
+    let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
     let mut out = GatewayOutput {
         requests: &mut requests,
@@ -289,7 +293,7 @@ fn a_read_round_uses_the_first_reply_of_each_shard() {
 /// Each transaction stays in memory until its shards have replied.
 #[test]
 fn a_burst_of_large_transactions_is_rejected() {
-    let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
+    let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
     let mut out = GatewayOutput {
         requests: &mut requests,
@@ -312,7 +316,7 @@ fn a_burst_of_large_transactions_is_rejected() {
 /// The old host may have committed the first request, whose locks the repeated request then meets.
 #[test]
 fn a_transaction_resent_to_a_new_host_is_never_reported_as_rejected() {
-    let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
+    let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
     let mut out = GatewayOutput {
         requests: &mut requests,
@@ -321,7 +325,7 @@ fn a_transaction_resent_to_a_new_host_is_never_reported_as_rejected() {
     let mut now = Time::ZERO;
     gateway.call(now, large_write_call(ClientId(1)), &mut out);
     assert_eq!(shard_requests(out.requests).len(), 1);
-    gateway.on_shard_restarted(now, shard_of(b"key", SHARDS), &mut out);
+    gateway.on_shard_restarted(now, shard_of(b"key", SHARD_COUNT), &mut out);
     while out.responses.is_empty() {
         for (id, _) in shard_requests(out.requests) {
             gateway.on_reply(now, id, Some(encode(&Reply::Conflict {})), &mut out);
