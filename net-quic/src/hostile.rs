@@ -43,6 +43,7 @@ impl From<io::Error> for HostileError {
 }
 
 /// A connection on which anything can be sent.
+#[doc(alias = "RawConnection")]
 pub struct Raw {
     /// Kept alive for the connection.
     pub endpoint: Endpoint,
@@ -173,9 +174,9 @@ pub async fn dial(
     (cluster, node): (ClusterId, NodeId),
     config: quinn::ClientConfig,
 ) -> Result<Raw, HostileError> {
-    let name = crate::pki::identity::dns_name(cluster, node);
+    let server_name = crate::pki::identity::dns_name(cluster, node);
     let connecting = endpoint
-        .connect_with(config, address, &name)
+        .connect_with(config, address, &server_name)
         .map_err(|error| HostileError::Local(error.to_string()))?;
     let connection = connecting.await?;
     Ok(Raw {
@@ -189,6 +190,7 @@ impl Raw {
     ///
     /// # Errors
     /// If the connection is closed.
+    #[doc(alias = "open_hello_stream")]
     pub async fn begin(
         &self,
         first_bytes: &[u8],
@@ -202,6 +204,7 @@ impl Raw {
     ///
     /// # Errors
     /// If no hello arrives.
+    #[doc(alias = "exchange_hello")]
     pub async fn settle(&self, hello: &Hello) -> Result<(SendStream, RecvStream), HostileError> {
         let (send, mut recv) = self.begin(&hello.frame()).await?;
         let mut reply = vec![0; hello.frame().len()];
@@ -216,6 +219,7 @@ impl Raw {
     ///
     /// # Errors
     /// If the connection is closed.
+    #[doc(alias = "open_control_stream")]
     pub async fn control(&self, bytes: &[u8]) -> Result<SendStream, HostileError> {
         let mut stream = self.connection.open_uni().await?;
         stream.write_all(&[1]).await?;

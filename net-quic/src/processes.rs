@@ -45,8 +45,8 @@ pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
         UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).ok()
     });
     let sockets = candidates.take(count);
-    let address = |socket: UdpSocket| socket.local_addr().expect("a bound socket has one");
-    let addresses: Vec<_> = sockets.map(address).collect();
+    let address_of = |socket: UdpSocket| socket.local_addr().expect("a bound socket has one");
+    let addresses: Vec<_> = sockets.map(address_of).collect();
     assert_eq!(addresses.len(), count, "no port is free");
     addresses
 }
@@ -74,25 +74,25 @@ pub fn build_example(package: &str, features: &[&str], name: &str) -> PathBuf {
         return binary;
     }
     let cargo = std::env::var_os("CARGO").expect("cargo runs the tests");
-    let mut build = Command::new(cargo);
-    build.args(["build", "--quiet", "--offline", "--package", package]);
-    build.args(["--features", &features.join(","), "--example", name]);
-    build.arg("--message-format=json-render-diagnostics");
+    let mut build_command = Command::new(cargo);
+    build_command.args(["build", "--quiet", "--offline", "--package", package]);
+    build_command.args(["--features", &features.join(","), "--example", name]);
+    build_command.arg("--message-format=json-render-diagnostics");
     if test_executable
         .iter()
         .any(|directory| directory == "release")
     {
-        build.arg("--release");
+        build_command.arg("--release");
     }
     // Cargo sets these variables for the test. Passing them on would rerun the build script of
     // `ring` and rebuild its dependents, both now and in the next build without them.
     for (variable, _) in std::env::vars_os() {
         let text = variable.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
-            build.env_remove(variable);
+            build_command.env_remove(variable);
         }
     }
-    let output = build.stderr(Stdio::inherit()).output();
+    let output = build_command.stderr(Stdio::inherit()).output();
     let output = output.expect("cargo can be run");
     assert!(output.status.success(), "{name} cannot be built");
     let reported_path =
@@ -197,7 +197,7 @@ pub struct Processes {
     addresses: String,
     running: Mutex<SortedMap<NodeId, Process>>,
     /// The parent of `dir`, unless the caller chose it.
-    temp: Option<TempDir>,
+    temp_dir_guard: Option<TempDir>,
 }
 
 impl Processes {
@@ -213,7 +213,7 @@ impl Processes {
             dir,
             addresses: addresses.join(","),
             running: Mutex::default(),
-            temp: None,
+            temp_dir_guard: None,
         }
     }
 
@@ -228,7 +228,7 @@ impl Processes {
         let temp_dir = TempDir::with_prefix(format!("{name}-{test_name}-"));
         let temp_dir = temp_dir.expect("the temporary directory is writable");
         let mut processes = Self::new(example, temp_dir.path().join("cluster"), node_count);
-        processes.temp = Some(temp_dir);
+        processes.temp_dir_guard = Some(temp_dir);
         (1..=node_count).for_each(|node| processes.run(NodeId(node)));
         processes
     }
@@ -293,11 +293,11 @@ impl Processes {
     #[doc(alias = "run_client")]
     pub fn ask(&self, args: &[&str]) -> Result<String, String> {
         let output = self.command(args).output().expect("it runs");
-        let text = |bytes| String::from_utf8(bytes).expect("clients print text");
+        let to_text = |bytes| String::from_utf8(bytes).expect("clients print text");
         if output.status.success() {
-            Ok(text(output.stdout).trim().to_owned())
+            Ok(to_text(output.stdout).trim().to_owned())
         } else {
-            Err(text(output.stderr).trim().to_owned())
+            Err(to_text(output.stderr).trim().to_owned())
         }
     }
 
@@ -306,6 +306,7 @@ impl Processes {
     /// # Panics
     /// If it cannot be started.
     #[must_use]
+    #[doc(alias = "spawn_client")]
     pub fn listen(&self, args: &[&str]) -> Listening {
         let mut command = self.command(args);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -328,6 +329,7 @@ impl Drop for Processes {
 
 /// A long-running client process, which is killed on drop.
 #[derive(Debug)]
+#[doc(alias = "ClientProcess")]
 pub struct Listening {
     child: Option<Process>,
     input: Option<ChildStdin>,
@@ -357,6 +359,7 @@ impl Listening {
     /// # Panics
     /// If the client was [killed](Self::kill).
     #[must_use]
+    #[doc(alias = "pid")]
     pub fn process(&self) -> u32 {
         self.child.as_ref().expect("it runs").id()
     }
@@ -384,11 +387,11 @@ mod tests {
     #[test]
     fn the_example_path_is_derived_for_both_cargo_layouts() {
         let example_path = |test: &str| built_example_path(Path::new(test), "counter");
-        let example = Some(PathBuf::from("/build/t/debug/examples/counter"));
-        assert_eq!(example_path("/build/t/debug/deps/suite-1f"), example);
+        let expected_path = Some(PathBuf::from("/build/t/debug/examples/counter"));
+        assert_eq!(example_path("/build/t/debug/deps/suite-1f"), expected_path);
         assert_eq!(
             example_path("/build/t/debug/build/raft/1f/out/suite-1f"),
-            example
+            expected_path
         );
         assert_eq!(example_path("/t/suite-1f"), None);
     }

@@ -74,9 +74,9 @@ pub(super) async fn watch<T>(
     };
     let mut previous_certificates = blocking(read_certificate_files).await.ok();
     let mut crls_first_seen = SortedMap::new();
-    let (certificate, key) = cluster.identity_paths(role);
+    let (certificate_file, key_file) = cluster.identity_paths(role);
     let [ca_file, crl_file] = ["ca.pem", "revoked.pem"].map(|name| cluster.dir.join(name));
-    let paths = vec![certificate, key, ca_file, crl_file];
+    let paths = vec![certificate_file, key_file, ca_file, crl_file];
     let mut watcher = IdentityWatcher::new(move || paths.clone());
     loop {
         let not_after = *expiry.borrow_and_update();
@@ -113,15 +113,16 @@ pub(super) async fn watch<T>(
             ];
             // A certificate from another CA or for another key may expire sooner than the current
             // one.
-            let has_changed = previous_certificates
-                .as_ref()
-                .is_some_and(|previous_certificates| {
-                    *previous_certificates != current_certificates
-                });
+            let certificates_changed =
+                previous_certificates
+                    .as_ref()
+                    .is_some_and(|previous_certificates| {
+                        *previous_certificates != current_certificates
+                    });
             let expires_later = loaded_identity.name().not_after > not_after;
             let (loaded_identity, has_new_crl) =
                 merge_crls(loaded_identity, current_crls(&owner), &mut crls_first_seen);
-            if expires_later || has_changed || has_new_crl {
+            if expires_later || certificates_changed || has_new_crl {
                 reload(&owner, &loaded_identity).await?;
             }
             previous_certificates = Some(current_certificates);
@@ -171,11 +172,11 @@ fn merge_crls(
 }
 
 /// Whether a certificate has expired or expires within `duration`.
-fn expires_within(certificate: &Path, duration: Duration) -> Result<bool, NetError> {
-    let chain = identity::read_certificates(certificate)?;
-    let name = chain.first().map(Name::of).transpose()?;
+fn expires_within(certificate_file: &Path, duration: Duration) -> Result<bool, NetError> {
+    let chain = identity::read_certificates(certificate_file)?;
+    let certificate_info = chain.first().map(Name::of).transpose()?;
     let threshold = platform::wall_clock() + duration;
-    Ok(name.is_some_and(|name| name.not_after < threshold))
+    Ok(certificate_info.is_some_and(|certificate_info| certificate_info.not_after < threshold))
 }
 
 impl ClusterDir {
@@ -208,14 +209,14 @@ impl ClusterDir {
     }
 
     fn load_identity_without_crls(&self, role: Role) -> Result<Identity, NetError> {
-        let (certificate, key) = self.identity_paths(role);
+        let (certificate_file, key_file) = self.identity_paths(role);
         if self.dir.join("ca.key").exists()
-            && expires_within(&certificate, RENEWAL_LEAD_TIME)?
-            && let Err(error) = self.renew_unless_deferred(&certificate, &key)
+            && expires_within(&certificate_file, RENEWAL_LEAD_TIME)?
+            && let Err(error) = self.renew_unless_deferred(&certificate_file, &key_file)
         {
             tracing::warn!("the certificate of {role} expires soon and is not renewed: {error}");
         }
-        Identity::load(&certificate, &key, &self.dir.join("ca.pem"))
+        Identity::load(&certificate_file, &key_file, &self.dir.join("ca.pem"))
     }
 
     fn read_crls(&self, identity: &Identity) -> Result<Crls, NetError> {
@@ -227,15 +228,21 @@ impl ClusterDir {
     }
 
     /// Renews a certificate, unless that can wait until all nodes trust the new CA.
-    fn renew_unless_deferred(&self, certificate: &Path, key: &Path) -> Result<(), NetError> {
+    fn renew_unless_deferred(
+        &self,
+        certificate_file: &Path,
+        key_file: &Path,
+    ) -> Result<(), NetError> {
         let authority = ClusterCa::load(&self.dir)?;
         let trusted_cas = identity::read_certificates(&self.dir.join("ca.pem"))?;
-        let chain = identity::read_certificates(certificate)?;
+        let chain = identity::read_certificates(certificate_file)?;
         let has_other_issuer = trusted_cas.len() > 1 && !authority.has_issued(&chain[0]);
-        if has_other_issuer && !expires_within(certificate, OLD_CA_RENEWAL_LEAD_TIME)? {
+        if has_other_issuer && !expires_within(certificate_file, OLD_CA_RENEWAL_LEAD_TIME)? {
             return Ok(());
         }
-        authority.renew(certificate, key, VALIDITY).map(drop)
+        authority
+            .renew(certificate_file, key_file, VALIDITY)
+            .map(drop)
     }
 
     /// Renews every certificate in this directory whose key is here, keeping the keys. For a
@@ -258,7 +265,7 @@ impl ClusterDir {
             .collect::<io::Result<Vec<_>>>()
             .map_err(read_error)?;
         files.retain(|file| {
-            let is_certificate = file.extension().is_some_and(|kind| kind == "pem");
+            let is_certificate = file.extension().is_some_and(|extension| extension == "pem");
             // macOS leaves a `._client.pem` beside `client.pem` on foreign file systems.
             let name = file.file_name().unwrap_or_default().as_encoded_bytes();
             is_certificate
@@ -307,8 +314,10 @@ fn is_foreign_certificate(file: &Path) -> bool {
     let Ok(certificates) = identity::read_certificates(file) else {
         return false;
     };
-    let name = certificates.first().map(Name::of);
-    !name.is_some_and(|name| name.is_ok_and(|name| name.role != Role::Authority))
+    let certificate_info = certificates.first().map(Name::of);
+    !certificate_info.is_some_and(|certificate_info| {
+        certificate_info.is_ok_and(|certificate_info| certificate_info.role != Role::Authority)
+    })
 }
 
 #[cfg(test)]

@@ -195,11 +195,11 @@ impl Change {
         {
             return success(membership.index, false);
         }
-        let (group_client, mut attempts) = (client.group(group), 0);
+        let (group_client, mut attempt_count) = (client.group(group), 0);
         // A node that was never a member looks the same as one that was just removed.
         let mut is_known_node = !matches!(self, Self::Remove(_));
         let attempt = |time_remaining| {
-            attempts += 1;
+            attempt_count += 1;
             is_known_node |= client.nodes().any(|node| *self == Self::Remove(node));
             self.submit(&group_client, time_remaining)
         };
@@ -213,7 +213,7 @@ impl Change {
             return failure(ManageError::Unknown, None);
         };
         if self.is_reflected_in(&membership) && !self.promotes_lost_disk(&membership) {
-            return success(membership.index, attempts > 1 && is_known_node);
+            return success(membership.index, attempt_count > 1 && is_known_node);
         }
         if self.is_unfinished_removal(&membership) {
             let fetch_membership =
@@ -225,7 +225,7 @@ impl Change {
         }
         match self.obstacle(&membership) {
             // An earlier attempt may have succeeded, and the nodes that responded may lag.
-            None if attempts > 1 => failure(ManageError::Unknown, None),
+            None if attempt_count > 1 => failure(ManageError::Unknown, None),
             obstacle => failure(ManageError::Impossible, obstacle),
         }
     }
@@ -401,9 +401,9 @@ mod tests {
             } })
         };
         let membership_with = |outgoing| newest_membership([&status(2, outgoing), &status(3, &[])]);
-        let (removal, second) = (Change::Remove(NodeId(1)), Duration::from_secs(1));
+        let (removal, one_second) = (Change::Remove(NodeId(1)), Duration::from_secs(1));
         assert!(removal.is_unfinished_removal(&membership_with(&[1]).expect("it has members")));
-        let settles_at = Instant::now() + 3 * second / 2;
+        let settles_at = Instant::now() + 3 * one_second / 2;
         let fetch_membership = || async {
             membership_with(if Instant::now() < settles_at {
                 &[1]
@@ -411,13 +411,13 @@ mod tests {
                 &[]
             })
         };
-        let unknown = Err(ManageError::Unknown);
+        let unknown_outcome = Err(ManageError::Unknown);
         assert_eq!(
-            removal.await_removal(second, fetch_membership).await,
-            unknown
+            removal.await_removal(one_second, fetch_membership).await,
+            unknown_outcome
         );
         assert_eq!(
-            removal.await_removal(second, fetch_membership).await,
+            removal.await_removal(one_second, fetch_membership).await,
             Ok(Index(9))
         );
     }

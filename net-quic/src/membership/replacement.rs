@@ -181,11 +181,11 @@ impl<'a> DiskReplacement<'a> {
     #[must_use]
     pub fn is_admitted(&self, intact_disk: &IntactDisk) -> bool {
         let lists_replica = |(group, membership): (&GroupId, &Membership)| {
-            let listing = membership
+            let member_and_disk = membership
                 .members
                 .get(&self.node)
                 .zip(intact_disk.replicas.get(group));
-            listing.is_some_and(|(member, replica)| member.has_disk(*replica))
+            member_and_disk.is_some_and(|(member, replica_disk)| member.has_disk(*replica_disk))
         };
         (intact_disk.owner.cluster, intact_disk.owner.node) == (self.operator.cluster(), self.node)
             && self.memberships.iter().all(lists_replica)
@@ -207,8 +207,8 @@ impl<'a> DiskReplacement<'a> {
             let voters = membership
                 .members
                 .iter()
-                .filter(|(other, info)| **other != node && info.votes);
-            (*group, voters.map(|(other, _)| *other).collect())
+                .filter(|(other_node, info)| **other_node != node && info.votes);
+            (*group, voters.map(|(other_node, _)| *other_node).collect())
         };
         let voters_by_group = self.memberships.iter().map(other_voters_of).collect();
         let format_task = blocking(move || {

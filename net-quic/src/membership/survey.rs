@@ -70,15 +70,15 @@ impl Membership {
             Some(((members.index, !status.is_left_out(), is_leader), members))
         });
         let (_, newest_members) = ranked_memberships.max_by_key(|(rank, _)| *rank)?;
-        let member_entry = |member: &MemberStatus, votes| {
-            let reports = statuses.iter().filter_map(NodeStatus::members);
-            let reports =
-                reports.filter_map(|members| members.all().find(|other| other.node == member.node));
+        let member_entry = |member: &MemberStatus, is_voter| {
+            let member_reports = statuses.iter().filter_map(NodeStatus::members);
+            let member_reports = member_reports
+                .filter_map(|members| members.all().find(|other| other.node == member.node));
             let info = MemberInfo {
-                votes,
+                votes: is_voter,
                 disk: member.disk.as_deref().and_then(parse_disk),
                 address: member.address.as_ref().and_then(|text| text.parse().ok()),
-                recorded_disks: reports
+                recorded_disks: member_reports
                     .filter_map(|report| parse_disk(report.bootstrap_disk.as_ref()?))
                     .collect(),
             };
@@ -234,8 +234,8 @@ pub(super) mod tests {
 
     #[test]
     fn an_initial_member_has_a_disk_only_if_all_records_agree() {
-        let has_disk = |records: [Option<&str>; 2]| {
-            let statuses = records.map(|disk| {
+        let has_disk = |recorded_disks: [Option<&str>; 2]| {
+            let statuses = recorded_disks.map(|disk| {
                 let voter = json!({ "node": 1, "bootstrap_disk": disk });
                 parse_status(json!({ "members": { "index": 0, "voters": [voter] } }))
             });
@@ -283,8 +283,8 @@ pub(super) mod tests {
     async fn far_nodes_are_asked_again_once_they_are_connected() {
         let (mut survey, queried_nodes) = (Survey::default(), RefCell::new(BTreeSet::new()));
         let fetch_status = |node: NodeId| {
-            let is_first = queried_nodes.borrow_mut().insert(node);
-            std::future::ready(match is_first || node == NodeId(2) {
+            let is_first_query = queried_nodes.borrow_mut().insert(node);
+            std::future::ready(match is_first_query || node == NodeId(2) {
                 true => Err(CallError::Timeout),
                 false => Ok(parse_status(
                     json!({ "members": { "index": 7, "voters": [{ "node": 3 }] } }),

@@ -201,7 +201,7 @@ impl Assembly {
         let required_peers = RequiredPeers::new::<A>(&protocol_options, &self.members, node);
         #[cfg(feature = "monitor")]
         let has_separate_service_task = self.options.placement == runtime::Placement::Apart;
-        let isolation = super::isolation::IsolationDetector::new::<A>(
+        let isolation_detector = super::isolation::IsolationDetector::new::<A>(
             &protocol_options,
             &self.members,
             node,
@@ -235,8 +235,8 @@ impl Assembly {
             endpoint.follow_rosters(self.own_disk, runtime_node.rosters());
         }
         if let Some(transfers) = &transfers {
-            let (watch, disk_watch) = (runtime_node.watch(), runtime_node.watch());
-            transfers.register_applied_index(move || Index(watch.counts().applied));
+            let (applied_watch, disk_watch) = (runtime_node.watch(), runtime_node.watch());
+            transfers.register_applied_index(move || Index(applied_watch.counts().applied));
             transfers.register_space_check(move || !disk_watch.status().disk_full);
         }
         // A leader with a full disk cannot append, and would block a group whose followers can.
@@ -261,7 +261,7 @@ impl Assembly {
             self.group,
             A::CONTRACT,
             runtime_node.watch(),
-            isolation,
+            isolation_detector,
         );
         let status_source = Arc::new(inspect::StatusSource {
             participation: participation.clone(),

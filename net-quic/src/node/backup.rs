@@ -29,7 +29,7 @@ const CHUNK_BYTES_MAX: u32 = 4 << 20;
 const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Behind a mutex, because a file need not support concurrent reads.
-type OpenFile = Arc<Mutex<Outgoing>>;
+type SharedSnapshotFile = Arc<Mutex<Outgoing>>;
 
 /// The snapshots that backups are reading. Their files are not deleted meanwhile.
 pub(super) struct Backups {
@@ -39,7 +39,7 @@ pub(super) struct Backups {
 }
 
 struct OpenSnapshot {
-    file: OpenFile,
+    file: SharedSnapshotFile,
     last_read_at: Instant,
     /// Several backups use this snapshot. A lost response may be requested again, so it is unknown
     /// which of them have finished.
@@ -78,7 +78,7 @@ impl Backups {
     pub(super) async fn snapshot_including(
         &self,
         min_index: Index,
-    ) -> Result<(Manifest, OpenFile), BackupError> {
+    ) -> Result<(Manifest, SharedSnapshotFile), BackupError> {
         tokio::select! {
             biased;
             result = self.find_or_take_snapshot(min_index) => result,
@@ -95,15 +95,15 @@ impl Backups {
     async fn find_or_take_snapshot(
         &self,
         min_index: Index,
-    ) -> Result<(Manifest, OpenFile), BackupError> {
+    ) -> Result<(Manifest, SharedSnapshotFile), BackupError> {
         while self.watch.counts().applied < min_index.0 {
             sleep(APPLY_POLL_INTERVAL).await;
         }
         if self.watch.counts().applied == 0 {
             return Err(BackupError::Empty);
         }
-        let mut snapshot_saves = self.transfers.last_save_error.subscribe();
-        let _retained = self.transfers.store.retain_full();
+        let mut last_save_error = self.transfers.last_save_error.subscribe();
+        let _retention_guard = self.transfers.store.retain_full();
         if let Some(snapshot) = self.open_newest_snapshot(min_index)?
             && self.is_intact(snapshot.0.id).await
         {
@@ -112,8 +112,8 @@ impl Backups {
         self.transfers.request_snapshot();
         loop {
             // The sender lives as long as `transfers`.
-            let _ = snapshot_saves.changed().await;
-            if let Some(reason) = snapshot_saves.borrow_and_update().clone() {
+            let _ = last_save_error.changed().await;
+            if let Some(reason) = last_save_error.borrow_and_update().clone() {
                 return Err(BackupError::NotKept(reason));
             }
             if let Some(snapshot) = self.open_newest_snapshot(min_index)? {
@@ -143,7 +143,7 @@ impl Backups {
     fn open_newest_snapshot(
         &self,
         min_index: Index,
-    ) -> Result<Option<(Manifest, OpenFile)>, BackupError> {
+    ) -> Result<Option<(Manifest, SharedSnapshotFile)>, BackupError> {
         let newest_manifest = self.transfers.store.newest_self_contained();
         let Some(manifest) = newest_manifest
             .filter(|newest_manifest| newest_manifest.index >= min_index.max(Index(1)))
@@ -159,7 +159,11 @@ impl Backups {
     }
 
     /// Opens a snapshot. `is_new_backup` is true for a new backup, and false for a further read.
-    fn open(&self, id: SnapshotId, is_new_backup: bool) -> Result<OpenFile, SnapshotError> {
+    fn open(
+        &self,
+        id: SnapshotId,
+        is_new_backup: bool,
+    ) -> Result<SharedSnapshotFile, SnapshotError> {
         let mut open_snapshots = self.lock_open_snapshots();
         open_snapshots.retain(|_, entry| entry.last_read_at.elapsed() < IDLE_TIMEOUT);
         let (file, is_shared) = match open_snapshots.get(&id) {
@@ -349,8 +353,8 @@ mod tests {
         let cluster = ClusterDir::open_or_create(&dir, &free_addresses(1)).unwrap();
         let node = cluster.start::<Raft, _>(NodeId(1), KeyValue::default());
         let node = node.await.unwrap();
-        let read = node.backups.as_ref().unwrap().read(SnapshotId(7), 0, 1);
-        let error = read.await.unwrap_err().to_string();
+        let read_future = node.backups.as_ref().unwrap().read(SnapshotId(7), 0, 1);
+        let error = read_future.await.unwrap_err().to_string();
         assert!(error.ends_with("take the backup again"), "{error}");
         node.shutdown().await.unwrap();
     }

@@ -49,8 +49,8 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-const FILE: &str = "bootstrap";
-const TEMP_FILE: &str = "bootstrap.new";
+const FILE_NAME: &str = "bootstrap";
+const TEMP_FILE_NAME: &str = "bootstrap.new";
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// The pause between rounds of queries doubles from the first value to the second. A new connection
@@ -94,7 +94,7 @@ impl BootstrapRecord {
         let format_groups = |groups: &BTreeSet<GroupId>| -> String {
             groups.iter().map(|group| format!(" {}", group.0)).collect()
         };
-        let (named_nodes, confirmed_by) = (
+        let (named_nodes, confirming_nodes) = (
             format_nodes(&self.with_named_disks),
             format_nodes(&self.confirmed_by),
         );
@@ -103,17 +103,17 @@ impl BootstrapRecord {
             false => format!("grown{}\n", format_groups(&self.grown_groups)),
         };
         let groups = format_groups(&self.groups);
-        format!("named{named_nodes}\nconfirmed{confirmed_by}\ngroups{groups}\n{grown_groups}")
+        format!("named{named_nodes}\nconfirmed{confirming_nodes}\ngroups{groups}\n{grown_groups}")
     }
 
     fn parse(text: &str) -> Option<Self> {
         fn parse_id_list<N: FromStr, T: Ord>(
             line: &str,
             key: &str,
-            id: fn(N) -> T,
+            make_id: fn(N) -> T,
         ) -> Option<BTreeSet<T>> {
             let words = line.strip_prefix(key)?.split_whitespace();
-            words.map(|word| word.parse().ok().map(id)).collect()
+            words.map(|word| word.parse().ok().map(make_id)).collect()
         }
         let mut lines = text.strip_suffix('\n')?.lines();
         Some(Self {
@@ -127,7 +127,7 @@ impl BootstrapRecord {
     fn read(directory: &DataDirectory) -> Result<Option<Self>, StartError> {
         let bytes = match directory
             .files
-            .read(&directory.dir.join(FILE), FILE_BYTES_MAX)
+            .read(&directory.dir.join(FILE_NAME), FILE_BYTES_MAX)
         {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read_result => read_result.map_err(map_io_error("read", directory))?,
@@ -145,7 +145,7 @@ impl BootstrapRecord {
         let result = replace_file(
             &*directory.files,
             &directory.dir,
-            (FILE, TEMP_FILE),
+            (FILE_NAME, TEMP_FILE_NAME),
             text.as_bytes(),
         );
         result.map_err(map_io_error("write", directory))
@@ -156,7 +156,7 @@ fn map_io_error(
     operation: &'static str,
     directory: &DataDirectory,
 ) -> impl FnOnce(io::Error) -> StartError {
-    let file = directory.dir.join(FILE);
+    let file = directory.dir.join(FILE_NAME);
     move |source| {
         StartError::Log(OpenError::Io {
             operation,
@@ -194,7 +194,7 @@ pub(super) struct Confirmations {
     stored: Mutex<BootstrapRecord>,
     /// Nodes that have confirmed the first disk since the start. The lock also lets only one replica
     /// at a time ask or write, so that one reply and one write serve a thousand groups.
-    received: tokio::sync::Mutex<BTreeSet<NodeId>>,
+    confirming_nodes: tokio::sync::Mutex<BTreeSet<NodeId>>,
 }
 
 impl Confirmations {
@@ -221,7 +221,7 @@ impl Confirmations {
         };
         Ok(Some(Arc::new(Self {
             directory: directory.clone(),
-            received: record.confirmed_by.clone().into(),
+            confirming_nodes: record.confirmed_by.clone().into(),
             stored: Mutex::new(record),
         })))
     }
@@ -230,7 +230,7 @@ impl Confirmations {
         self.stored.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes `record` unless it is already stored. The caller holds the lock of `received`.
+    /// Writes `record` unless it is already stored. The caller holds the lock of `confirming_nodes`.
     async fn store_if_changed(
         self: &Arc<Self>,
         record: BootstrapRecord,
@@ -271,7 +271,7 @@ impl Confirmations {
                     tracing::warn!(group = group.0, "{}", Doubt::Outgrown);
                     has_warned = true;
                 }
-                let _only_writer = this.received.lock().await;
+                let _only_writer = this.confirming_nodes.lock().await;
                 let mut record = this.stored().clone();
                 record.grown_groups.append(&mut grown_groups);
                 if this.store_if_changed(record, &write_permits).await.is_err() {
@@ -303,8 +303,8 @@ impl Confirmations {
             write_permits: endpoint.directory_writers(),
             needs_group_entry: false,
         };
-        let connections = endpoint.peer_disks();
-        endpoint.spawn(waiter.run(connections));
+        let connection_changes = endpoint.peer_disks();
+        endpoint.spawn(waiter.run(connection_changes));
     }
 }
 
@@ -321,7 +321,7 @@ struct ConfirmationWaiter {
 }
 
 impl ConfirmationWaiter {
-    async fn run<T>(mut self, mut connections: tokio::sync::watch::Receiver<T>) {
+    async fn run<T>(mut self, mut connection_changes: tokio::sync::watch::Receiver<T>) {
         let (mut backoff, mut warn_at) = (QUERY_BACKOFF_MIN, Some(Instant::now() + WARN_AFTER));
         while self.is_current() {
             self.query_peers().await;
@@ -335,10 +335,13 @@ impl ConfirmationWaiter {
                     Err(error) => format!("bootstrap cannot complete: {}", crate::explain(&error)),
                 },
             };
-            if warn_at.take_if(|due| *due <= Instant::now()).is_some() {
+            if warn_at
+                .take_if(|due_at| *due_at <= Instant::now())
+                .is_some()
+            {
                 tracing::warn!(group = self.hold.group.0, "{wait_reason}");
             }
-            backoff = match timeout(backoff, connections.changed()).await {
+            backoff = match timeout(backoff, connection_changes.changed()).await {
                 Ok(Ok(())) => QUERY_BACKOFF_MIN,
                 Ok(Err(_)) => return,
                 Err(_) => (2 * backoff).min(QUERY_BACKOFF_MAX),
@@ -355,7 +358,7 @@ impl ConfirmationWaiter {
 
     async fn query_peers(&mut self) {
         for node in self.hold.awaited_nodes() {
-            let mut confirmed_nodes = self.confirmations.received.lock().await;
+            let mut confirmed_nodes = self.confirmations.confirming_nodes.lock().await;
             let reply = match confirmed_nodes.contains(&node) {
                 true => Some(Confirmation::FirstDisk),
                 false => self.query.query(node, self.hold.group).await,
@@ -377,7 +380,7 @@ impl ConfirmationWaiter {
 
     /// Makes the confirmations durable, so that a restart needs no more than a majority.
     async fn store(&self) -> Result<(), StartError> {
-        let confirmed_nodes = self.confirmations.received.lock().await;
+        let confirmed_nodes = self.confirmations.confirming_nodes.lock().await;
         let mut record = self.confirmations.stored().clone();
         record.confirmed_by.extend(confirmed_nodes.iter());
         record
@@ -444,7 +447,7 @@ mod tests {
         for length in 0..text.len() {
             assert_eq!(BootstrapRecord::parse(&text[..length]), None, "{length}");
         }
-        let empty = BootstrapRecord::parse("named\nconfirmed\ngroups\n");
-        assert_eq!(empty, Some(BootstrapRecord::default()));
+        let empty_record = BootstrapRecord::parse("named\nconfirmed\ngroups\n");
+        assert_eq!(empty_record, Some(BootstrapRecord::default()));
     }
 }

@@ -66,10 +66,10 @@ impl ReplicaGateway {
     ) {
         let (group, watch) = (self.group, self.watch.clone());
         let status_source = Arc::clone(status_source);
-        let inspect = move || status_source.status_json();
+        let status_fn = move || status_source.status_json();
         match tenancy {
-            Tenancy::Dedicated => endpoint.serve(self, inspect),
-            Tenancy::Shared => endpoint.serve_group(group, self, inspect, watch),
+            Tenancy::Dedicated => endpoint.serve(self, status_fn),
+            Tenancy::Shared => endpoint.serve_group(group, self, status_fn, watch),
         }
     }
 }
@@ -133,24 +133,24 @@ impl Gateway for ReplicaGateway {
             return Err(doubt.to_string());
         }
         let backups = self.backups.as_ref().ok_or(BackupError::NothingKept);
-        let snapshot = backups
+        let snapshot_result = backups
             .map_err(|error| error.to_string())?
             .snapshot_including(min_index)
             .await;
-        snapshot
+        snapshot_result
             .map(|(manifest, _)| manifest)
             .map_err(|error| error.to_string())
     }
 
     async fn read_backup(
         &self,
-        snapshot: SnapshotId,
+        snapshot_id: SnapshotId,
         offset: u64,
         max_bytes: u32,
     ) -> Result<Bytes, String> {
         let backups = self.backups.as_ref().ok_or(BackupError::NothingKept);
         let backups = backups.map_err(|error| error.to_string())?;
-        let read_result = backups.read(snapshot, offset, max_bytes).await;
+        let read_result = backups.read(snapshot_id, offset, max_bytes).await;
         read_result.map_err(|error| error.to_string())
     }
 }

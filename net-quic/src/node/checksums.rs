@@ -32,7 +32,7 @@ pub(super) struct Checksums {
     node: NodeId,
     state: Mutex<State>,
     /// Signals a queued computation or a new interval.
-    changed: Notify,
+    work_available: Notify,
 }
 
 #[derive(Default)]
@@ -100,14 +100,16 @@ impl Checker for Checksums {
             let reason = "skipped: the node was still computing an earlier checksum";
             record.local_checksum = Some(Err(ChecksumError::new(reason)));
         }
-        self.changed.notify_one();
+        self.work_available.notify_one();
     }
 
     fn compare(&self, reference: Reference) {
         let mut state = self.state();
         // A majority's checksum shows which replica is wrong; the leader's must not replace it.
         if let Some(record) = state.find_record(reference.index)
-            && record.reference.is_none_or(|current| !current.is_majority)
+            && record
+                .reference
+                .is_none_or(|current_reference| !current_reference.is_majority)
         {
             record.reference = Some(reference);
             self.update_comparison(&mut state, reference.index);
@@ -121,7 +123,7 @@ impl Checksums {
             group,
             node,
             state: Mutex::default(),
-            changed: Notify::new(),
+            work_available: Notify::new(),
         })
     }
 
@@ -154,8 +156,11 @@ impl Checksums {
                     .map(ToString::to_string),
             }
         };
-        let recent: Vec<_> = self.state().records.iter().map(to_status).collect();
-        ChecksumsStatus { recent, comparison }
+        let recent_checksums: Vec<_> = self.state().records.iter().map(to_status).collect();
+        ChecksumsStatus {
+            recent: recent_checksums,
+            comparison,
+        }
     }
 
     fn finish_computation(&self, index: Index, local_checksum: Result<u64, ChecksumError>) {
@@ -168,7 +173,10 @@ impl Checksums {
 
     /// Compares at `index` if both the own checksum and the reference are known.
     fn update_comparison(&self, state: &mut State, index: Index) {
-        if state.comparison.is_some_and(|newest| newest.index > index) {
+        if state
+            .comparison
+            .is_some_and(|newest_comparison| newest_comparison.index > index)
+        {
             return;
         }
         let Some(&mut ChecksumRecord {
@@ -237,7 +245,7 @@ impl Checksums {
             }
             tokio::select! {
                 biased;
-                () = self.changed.notified() => {}
+                () = self.work_available.notified() => {}
                 () = sleep(interval.unwrap_or_default()), if interval.is_some() => if is_leader() {
                     replica.propose(Command::Compute).await;
                 }
@@ -283,7 +291,7 @@ impl<A: Runnable> RunningNode<A> {
     pub fn compare_checksums_every(&self, interval: Duration) {
         if let Some(checksums) = &self.status_source.checksums {
             checksums.state().interval = Some(interval).filter(|interval| !interval.is_zero());
-            checksums.changed.notify_one();
+            checksums.work_available.notify_one();
         } else if !interval.is_zero() {
             tracing::warn!("replicas are not compared: {} has no checksums", A::NAME);
         }

@@ -147,13 +147,13 @@ impl DataDirectory {
     pub(super) fn read_subdirectory_records(
         &self,
     ) -> Result<SortedMap<GroupId, Founding>, StartError> {
-        let names = match self.files.list(&self.dir) {
-            Ok(names) => names,
+        let entry_names = match self.files.list(&self.dir) {
+            Ok(entry_names) => entry_names,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(SortedMap::new()),
             Err(error) => return Err(map_io_error("list", &self.dir)(error)),
         };
         // Sort first, because the map is a sorted vector.
-        let group_numbers = names.iter().filter_map(|name| name.parse().ok());
+        let group_numbers = entry_names.iter().filter_map(|name| name.parse().ok());
         let groups: BTreeSet<_> = group_numbers.map(GroupId).collect();
         let records = groups.into_iter().map(|group| {
             let bootstrap_record =
@@ -249,11 +249,11 @@ impl DataDirectory {
     /// Deletes a group's snapshots, if it has any.
     pub(super) fn remove_snapshots(&self) -> Result<(), StartError> {
         let snapshots_dir = self.dir.join(SNAPSHOTS_DIR);
-        let names = match self.files.list(&snapshots_dir) {
+        let file_names = match self.files.list(&snapshots_dir) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            names => names.map_err(map_io_error("list", &snapshots_dir))?,
+            file_names => file_names.map_err(map_io_error("list", &snapshots_dir))?,
         };
-        for name in names {
+        for name in file_names {
             let file = snapshots_dir.join(name);
             let result = self.files.remove(&file);
             result.map_err(map_io_error("remove", &file))?;

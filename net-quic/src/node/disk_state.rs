@@ -215,10 +215,18 @@ mod tests {
 
     #[test]
     fn a_new_log_opens_only_with_an_empty_state() {
-        let try_open = |applied, is_blank, is_seeded| {
-            let (applied, on_disk) = (Index(applied), None);
+        let try_open = |applied_index, is_blank, is_seeded| {
+            let (applied_index, on_disk) = (Index(applied_index), None);
             let log = OpenedLog { is_blank, ..LOG };
-            check_and_set_owner(&mut TestMachine { applied, on_disk }, log, is_seeded).is_ok()
+            check_and_set_owner(
+                &mut TestMachine {
+                    applied: applied_index,
+                    on_disk,
+                },
+                log,
+                is_seeded,
+            )
+            .is_ok()
         };
         assert!(try_open(0, true, false) && try_open(0, false, true) && try_open(5, false, false));
         assert!(!try_open(5, true, false) && !try_open(5, false, true));

@@ -111,9 +111,9 @@ pub(super) async fn open(
             dir: dir.clone(),
         };
         let lineage = LineageStore::new(directory, log_reports)?;
-        let (completion, bytes_max) = (lineage.completion(), Eviction::BYTES_DEFAULT);
+        let (completion, log_memory_bytes) = (lineage.completion(), Eviction::BYTES_DEFAULT);
         let (opened_wal, records) =
-            Wal::open_within(files, &dir, identity, options, completion, bytes_max)?;
+            Wal::open_within(files, &dir, identity, options, completion, log_memory_bytes)?;
         lineage.record_start(&opened_wal)?;
         Ok((opened_wal, records, lineage))
     })
@@ -132,10 +132,10 @@ pub(super) async fn open(
 
 /// Runs disk I/O of a start on the blocking pool.
 pub(super) async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, StartError> + Send + 'static,
+    blocking_io: impl FnOnce() -> Result<T, StartError> + Send + 'static,
 ) -> Result<T, StartError> {
     // Box the closure, so that tokio's task code is not instantiated for each caller.
-    let work: Box<dyn FnOnce() -> Result<T, StartError> + Send> = Box::new(work);
-    let result = platform::spawn_blocking(work).await;
+    let blocking_io: Box<dyn FnOnce() -> Result<T, StartError> + Send> = Box::new(blocking_io);
+    let result = platform::spawn_blocking(blocking_io).await;
     result.map_err(io::Error::other)?
 }

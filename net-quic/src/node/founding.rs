@@ -60,7 +60,7 @@ pub(super) struct DiskState<'a> {
 }
 
 /// [`determine_initial_members`], instantiated for the protocol that is being started.
-pub(super) type InitialMembersOf<'a> =
+pub(super) type DetermineMembersFn<'a> =
     &'a dyn Fn(&ExpectedBootstrap, &DiskState<'_>) -> Option<Founders>;
 
 impl BootstrapFile {
@@ -72,14 +72,14 @@ impl BootstrapFile {
     pub(super) fn check(
         directory: &DataDirectory,
         (group, has_records): (GroupId, bool),
-        expected: &ExpectedBootstrap,
+        expected_bootstrap: &ExpectedBootstrap,
     ) -> Result<Self, StartError> {
         let bootstrap_record = directory.read_bootstrap_record(group, has_records)?;
-        let mismatch = contradiction(
+        let mismatch = find_mismatch(
             &directory.dir,
             &bootstrap_record,
-            expected.protocol,
-            &expected.initial_members,
+            expected_bootstrap.protocol,
+            &expected_bootstrap.initial_members,
         );
         // A node that has met no peer and written no record has promised nothing, so a mistake in
         // its member list may still be corrected. `validate_start` decides that once the log is
@@ -161,8 +161,8 @@ impl BootstrapFile {
     /// bootstrapped the group with another disk and is not rejoining.
     pub(super) fn validate_start(
         &mut self,
-        expected: &ExpectedBootstrap,
-        determine_members: InitialMembersOf<'_>,
+        expected_bootstrap: &ExpectedBootstrap,
+        determine_members: DetermineMembersFn<'_>,
         disk_state: &DiskState<'_>,
     ) -> Result<Option<Founding>, StartError> {
         let mut bootstrap_record = self.record.clone();
@@ -195,7 +195,7 @@ impl BootstrapFile {
         }
         if bootstrap_record.founders == Founders::Unknown {
             // Recovery will report the problem with the records immediately after this.
-            let Some(initial_members) = determine_members(expected, disk_state) else {
+            let Some(initial_members) = determine_members(expected_bootstrap, disk_state) else {
                 return Ok(None);
             };
             if !disk_state.records.is_empty() {
@@ -203,7 +203,7 @@ impl BootstrapFile {
                     Founders::InLog => "with the membership in its log".to_owned(),
                     _ => format!(
                         "with initial members {}",
-                        format_nodes(expected.initial_members.iter())
+                        format_nodes(expected_bootstrap.initial_members.iter())
                     ),
                 };
                 tracing::warn!(
@@ -214,7 +214,7 @@ impl BootstrapFile {
             }
             bootstrap_record.founders = initial_members;
         }
-        bootstrap_record.protocol = Some(expected.protocol.to_owned());
+        bootstrap_record.protocol = Some(expected_bootstrap.protocol.to_owned());
         Ok(Some(bootstrap_record))
     }
 
@@ -258,7 +258,7 @@ fn is_unknown(disk: &DiskId) -> bool {
     *disk == DiskId::default()
 }
 
-fn contradiction(
+fn find_mismatch(
     dir: &Path,
     bootstrap_record: &Founding,
     started_protocol: &str,
@@ -292,21 +292,26 @@ fn contradiction(
 /// Determines the initial members for a directory that does not record them yet. Returns `None` if
 /// protocol `A` cannot recover the records.
 pub(super) fn determine_initial_members<A: Runnable>(
-    expected: &ExpectedBootstrap,
+    expected_bootstrap: &ExpectedBootstrap,
     options: &A::Options,
     disk_state: &DiskState<'_>,
 ) -> Option<Founders> {
-    let configured_members = Founders::Nodes(expected.initial_members.iter().collect());
+    let configured_members = Founders::Nodes(expected_bootstrap.initial_members.iter().collect());
     if disk_state.records.is_empty() {
         return Some(configured_members);
     }
-    let config = A::config(options, &expected.initial_members, disk_state.node).ok()?;
-    let log_memory = consensus_core::log::Eviction::BYTES_DEFAULT;
+    let config = A::config(
+        options,
+        &expected_bootstrap.initial_members,
+        disk_state.node,
+    )
+    .ok()?;
+    let log_memory_bytes = consensus_core::log::Eviction::BYTES_DEFAULT;
     let recover_result = consensus_core::runtime::recover::<A>(
         config,
         disk_state.boot,
         disk_state.records,
-        log_memory,
+        log_memory_bytes,
     );
     let (protocol, _) = recover_result.ok()?;
     Some(
@@ -323,7 +328,7 @@ pub(super) fn determine_initial_members<A: Runnable>(
 /// The error that a start would return for the mismatch.
 pub fn check(dir: &Path, protocol: &str, initial_members: &Members) -> Result<(), StartError> {
     let bootstrap_record = Founding::read(&RealFileSystem, dir)?.unwrap_or_default();
-    contradiction(dir, &bootstrap_record, protocol, initial_members).map_or(Ok(()), Err)
+    find_mismatch(dir, &bootstrap_record, protocol, initial_members).map_or(Ok(()), Err)
 }
 
 /// Records the disk IDs of the initial members, as returned by [`init`](super::init), in a

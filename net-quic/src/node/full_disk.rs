@@ -67,15 +67,21 @@ impl FullDiskMonitor {
     /// The log's status, if this node leads with a full disk.
     fn view_if_leading_with_full_disk(&self) -> Option<LogView> {
         let status = self.watch.status();
-        let log = status.disk_full.then_some(status.log)?;
-        log.filter(|view| view.role == LogRole::Leader)
+        let log_view = status.disk_full.then_some(status.log)?;
+        log_view.filter(|view| view.role == LogRole::Leader)
     }
 
     /// Tries each candidate in turn. Returns false if this node still leads with a full disk.
     async fn try_transfer_leadership(&self, view: &LogView) -> bool {
         let membership = self.members.borrow().clone();
-        let is_voter = |node| membership.as_ref().is_none_or(|group| group.is_voter(node));
-        let voter_count = membership.as_ref().map(|group| group.members.voters.len());
+        let is_voter = |node| {
+            membership
+                .as_ref()
+                .is_none_or(|membership| membership.is_voter(node))
+        };
+        let voter_count = membership
+            .as_ref()
+            .map(|membership| membership.members.voters.len());
         let voter_count = voter_count.unwrap_or(view.peers.len() + 1);
         // A voter that needs a snapshot would take too long to catch up.
         let voters = view.peers.iter();

@@ -107,14 +107,16 @@ impl StatusSource {
         let snapshots = self.transfers.as_ref().map(|transfers| transfers.status());
         let snapshots = snapshots.unwrap_or_default();
         let counts = self.watch.counts();
-        let stages = counts.stages_us();
-        let stages = [
-            ("queue", stages.queue),
-            ("sync", stages.sync),
-            ("network", stages.network),
-            ("apply", stages.apply),
+        let stage_times_us = counts.stages_us();
+        let stage_times_us = [
+            ("queue", stage_times_us.queue),
+            ("sync", stage_times_us.sync),
+            ("network", stage_times_us.network),
+            ("apply", stage_times_us.apply),
         ];
-        let round_trips = round_trips.iter().map(|(node, time)| (node, micros(*time)));
+        let round_trips = round_trips
+            .iter()
+            .map(|(node, round_trip)| (node, micros(*round_trip)));
         let membership = self.membership.borrow().clone();
         let replica = ReplicaStatus {
             algorithm: self.algorithm.to_owned(),
@@ -143,7 +145,7 @@ impl StatusSource {
                 sending: snapshots.sending.iter().map(transfer_status).collect(),
                 receiving: snapshots.receiving.as_ref().map(transfer_status),
             }),
-            stages_us: collect_by_name(stages),
+            stages_us: collect_by_name(stage_times_us),
             // Read after the applied index, so that a checksum at that index is never missing.
             checksums: self.checksums.as_deref().map(Checksums::status),
         };
@@ -187,8 +189,8 @@ pub(super) fn collect_by_name<T>(
 fn membership_status(membership: &Group, participation: &Participation) -> MembershipStatus {
     let address_text = |member: &Member| {
         // Show the address as the log has it, even if it is not connectable.
-        let socket = crate::address_of(member).map(|address| address.to_string());
-        socket.or_else(|| Some(crate::host_of(member)?.to_string()))
+        let socket_address = crate::address_of(member).map(|address| address.to_string());
+        socket_address.or_else(|| Some(crate::host_of(member)?.to_string()))
     };
     let member_status = |member: &Member| {
         let has_disk_id = member.disk != DiskId::default();
@@ -221,8 +223,8 @@ fn transfer_status(transfer: &Transfer) -> TransferStatus {
     }
 }
 
-fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// The last index and the commit index. The view is published periodically while `applied_index` is
@@ -283,7 +285,7 @@ mod tests {
     #[cfg(feature = "monitor")]
     #[test]
     fn a_node_that_receives_a_snapshot_is_not_ready() {
-        let incoming = Transfer {
+        let incoming_snapshot = Transfer {
             peer: NodeId(1),
             id: consensus_core::contract::replicated_log::SnapshotId(7),
             index: Index(100),
@@ -291,8 +293,11 @@ mod tests {
             size: 9,
         };
         assert_eq!(snapshot_lag(None, 4), None);
-        assert_eq!(snapshot_lag(Some(incoming), 5), Some(Lag::Entries(95)));
+        assert_eq!(
+            snapshot_lag(Some(incoming_snapshot), 5),
+            Some(Lag::Entries(95))
+        );
         // An aborted transfer is still recorded, but the node has caught up by other means.
-        assert_eq!(snapshot_lag(Some(incoming), 100), None);
+        assert_eq!(snapshot_lag(Some(incoming_snapshot), 100), None);
     }
 }

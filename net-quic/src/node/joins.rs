@@ -29,9 +29,11 @@ const FILE_BYTES_MAX: u64 = 4 << 10;
 /// members: see [`Management`](consensus_core::runtime::Management). A new member starts as a
 /// learner, and votes once the log promotes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[doc(alias = "JoinMode")]
 pub enum Joins {
     /// The node is an initial member.
     #[default]
+    #[doc(alias = "InitialMember")]
     Founds,
     /// The group has never had a node with this ID. The node may start before the group adds it.
     New,
@@ -43,6 +45,7 @@ pub enum Joins {
     ///
     /// The node neither votes nor serves before its log has that entry, and until then only peers
     /// that have the entry accept its connections.
+    #[doc(alias = "Readmitted")]
     Again(Index),
 }
 
@@ -64,9 +67,9 @@ impl From<Joins> for Arrival {
         match joins {
             Joins::Founds => Self::InitialMember,
             Joins::New => Self::NewNode,
-            Joins::Again(entry) => Self::Replacement {
+            Joins::Again(entry_index) => Self::Replacement {
                 // A removal precedes the entry, so an index of 1 or less means that it is unknown.
-                unnamed_from: Some(entry).filter(|entry| *entry > Index(1)),
+                unnamed_from: Some(entry_index).filter(|entry_index| *entry_index > Index(1)),
             },
         }
     }
@@ -79,8 +82,10 @@ impl Arrival {
             Self::InitialMember => OwnDisk::initial(disk),
             Self::NewNode => OwnDisk::new_node(disk),
             Self::Replacement { unnamed_from } => {
-                let disk = OwnDisk::replacement(disk);
-                unnamed_from.map_or(disk, |entry| disk.or_unnamed_from(entry))
+                let own_disk = OwnDisk::replacement(disk);
+                unnamed_from.map_or(own_disk, |entry_index| {
+                    own_disk.or_unnamed_from(entry_index)
+                })
             }
         }
     }

@@ -74,11 +74,13 @@ async fn supervise<R: Future<Output = bool>, F: Future<Output = ()>>(
             current_leadership.1 == Some(node) && NodeBug::UncancelledLeaderTask.is_planted();
         let leadership_changed = async {
             leadership_rx
-                .wait_for(|latest| *latest != current_leadership && !ignores_loss)
+                .wait_for(|latest_leadership| {
+                    *latest_leadership != current_leadership && !ignores_loss
+                })
                 .await
                 .is_ok()
         };
-        let work = async {
+        let leader_task = async {
             if current_leadership.1 == Some(node) && is_ready().await {
                 task(current_leadership.0).await;
             }
@@ -89,7 +91,7 @@ async fn supervise<R: Future<Output = bool>, F: Future<Output = ()>>(
         tokio::select! {
             biased;
             is_running = unconstrained(leadership_changed) => if !is_running { return },
-            () = work => {}
+            () = leader_task => {}
         }
     }
 }
@@ -133,15 +135,15 @@ mod tests {
     #[test]
     fn the_task_follows_leadership_even_if_a_loss_is_never_observed() {
         let (leadership_tx, leadership_rx) = watch::channel(leadership(1, Some(2)));
-        let log = RefCell::default();
-        let task = |epoch: Epoch| LoggingTask(epoch.round(), &log).run();
+        let event_log = RefCell::default();
+        let task = |epoch: Epoch| LoggingTask(epoch.round(), &event_log).run();
         let mut supervisor = pin!(supervise(NODE, leadership_rx, || ready(true), task));
         let mut events_after = |changes: &[_]| {
             for change in changes {
                 leadership_tx.send_replace(*change);
             }
             assert_eq!(supervisor.as_mut().now_or_never(), None);
-            log.take().join(", ")
+            event_log.take().join(", ")
         };
         assert_eq!(events_after(&[]), "");
         assert_eq!(events_after(&[leadership(2, Some(1))]), "poll 2");
@@ -159,14 +161,14 @@ mod tests {
         leadership_tx.send_replace(leadership(8, Some(1)));
         drop(leadership_tx);
         assert_eq!(supervisor.now_or_never(), Some(()));
-        assert_eq!(log.take(), ["cancel 7"]);
+        assert_eq!(event_log.take(), ["cancel 7"]);
     }
 
     #[test]
     fn the_task_waits_for_the_state_and_runs_once_per_epoch() {
         let (leadership_tx, leadership_rx) = watch::channel(leadership(1, Some(1)));
         let (is_ready, run_count) = (Cell::new(false), Cell::new(0));
-        let caught_up = || {
+        let wait_until_caught_up = || {
             poll_fn(|_| match is_ready.get() {
                 true => Poll::Ready(true),
                 false => Poll::Pending,
@@ -176,15 +178,15 @@ mod tests {
             run_count.set(run_count.get() + 1);
             ready(())
         };
-        let mut supervisor = pin!(supervise(NODE, leadership_rx, caught_up, task));
-        let mut poll = || {
+        let mut supervisor = pin!(supervise(NODE, leadership_rx, wait_until_caught_up, task));
+        let mut poll_and_count_runs = || {
             assert_eq!(supervisor.as_mut().now_or_never(), None);
             run_count.get()
         };
-        assert_eq!(poll(), 0);
+        assert_eq!(poll_and_count_runs(), 0);
         is_ready.set(true);
-        assert_eq!([poll(), poll()], [1, 1]);
+        assert_eq!([poll_and_count_runs(), poll_and_count_runs()], [1, 1]);
         leadership_tx.send_replace(leadership(2, Some(1)));
-        assert_eq!(poll(), 2);
+        assert_eq!(poll_and_count_runs(), 2);
     }
 }

@@ -48,8 +48,8 @@ async fn watch_leader(mut leadership: LeaderWatch, warn: impl Fn()) {
 
 /// Waits until the presence of a leader equals `has_leader`. Returns false if the node has stopped.
 async fn wait_for_leader_presence(leadership: &mut LeaderWatch, has_leader: bool) -> bool {
-    let changed = leadership.wait_for(|(_, leader)| leader.is_some() == has_leader);
-    changed.await.is_ok()
+    let presence_reached = leadership.wait_for(|(_, leader)| leader.is_some() == has_leader);
+    presence_reached.await.is_ok()
 }
 
 #[cfg(test)]

@@ -95,8 +95,8 @@ struct InboundHandler {
 }
 
 impl Inbound<LivenessMessage> for InboundHandler {
-    async fn receive(&self, from: NodeId, probe: LivenessMessage, _: usize) {
-        match probe {
+    async fn receive(&self, from: NodeId, message: LivenessMessage, _: usize) {
+        match message {
             LivenessMessage::Alive => {
                 if self.last_seen.lock().insert(from, Instant::now()).is_none() {
                     let _ = self.events.send(PeerEvent::Reachable(from));
@@ -193,7 +193,7 @@ async fn run(
                     report_unreachable(node, None);
                     repeat_reports.push_back((now + FAILURE_TIMEOUT, (node, None)));
                 }
-                while let Some((_, (node, group))) = repeat_reports.pop_front_if(|(due, _)| *due <= now) {
+                while let Some((_, (node, group))) = repeat_reports.pop_front_if(|(due_at, _)| *due_at <= now) {
                     report_unreachable(node, group);
                 }
             }
@@ -226,18 +226,21 @@ mod tests {
     #[test]
     fn a_silent_node_is_reported_once_until_it_responds_again() {
         let (last_seen, now) = (LastSeen::default(), Instant::now());
-        let timed_out = |time| last_seen.take_timed_out(time, &BTreeMap::new());
+        let take_timed_out_at = |check_time| last_seen.take_timed_out(check_time, &BTreeMap::new());
         last_seen
             .lock()
             .extend([(NodeId(2), now), (NodeId(3), now + FAILURE_TIMEOUT)]);
-        assert_eq!(timed_out(now + FAILURE_TIMEOUT), []);
+        assert_eq!(take_timed_out_at(now + FAILURE_TIMEOUT), []);
         assert_eq!(
-            timed_out(now + FAILURE_TIMEOUT + PROBE_INTERVAL),
+            take_timed_out_at(now + FAILURE_TIMEOUT + PROBE_INTERVAL),
             [NodeId(2)]
         );
-        assert_eq!(timed_out(now + FAILURE_TIMEOUT + PROBE_INTERVAL), []);
+        assert_eq!(
+            take_timed_out_at(now + FAILURE_TIMEOUT + PROBE_INTERVAL),
+            []
+        );
         last_seen.reset_timers(now + 9 * FAILURE_TIMEOUT);
-        assert_eq!(timed_out(now + 9 * FAILURE_TIMEOUT), []);
+        assert_eq!(take_timed_out_at(now + 9 * FAILURE_TIMEOUT), []);
     }
 
     /// Otherwise all idle groups that the two nodes share would be woken repeatedly.

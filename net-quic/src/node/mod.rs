@@ -178,7 +178,7 @@ pub async fn start<A: Runnable>(settings: Settings<A>) -> Result<RunningNode<A>,
     .await
 }
 
-/// Like [`start`], with a custom service instead of the built-in one. `service` builds it from the
+/// Like [`start`], with a custom service instead of the built-in one. `make_service` builds it from the
 /// protocol's options, the members, the node and its incarnation. For a state machine, prefer
 /// [`ClusterDir::start`](crate::ClusterDir::start).
 ///
@@ -189,9 +189,9 @@ pub async fn start<A: Runnable>(settings: Settings<A>) -> Result<RunningNode<A>,
 /// Outside a tokio runtime.
 pub async fn start_with<A: Runnable>(
     settings: Settings<A>,
-    service: impl FnOnce(&A::Options, &Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
+    make_service: impl FnOnce(&A::Options, &Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
 ) -> Result<RunningNode<A>, StartError> {
-    start_dedicated(settings, assembly::custom_service(service)).await
+    start_dedicated(settings, assembly::custom_service(make_service)).await
 }
 
 async fn start_dedicated<A: Runnable>(
@@ -245,6 +245,7 @@ impl<A: Runnable> RunningNode<A> {
 
     /// What recovery found and repaired when the log was opened.
     #[must_use]
+    #[doc(alias = "recovery_report")]
     pub const fn report(&self) -> &wal::Report {
         &self.recovery_report
     }
@@ -286,6 +287,7 @@ impl<A: Runnable> RunningNode<A> {
     /// The group's membership as this node knows it. `None` until it is known, and for contracts
     /// without a membership. See also [`group_changes`](Self::group_changes).
     #[must_use]
+    #[doc(alias = "membership")]
     pub fn group(&self) -> Option<Arc<Group>> {
         self.running.group().borrow().clone()
     }
@@ -317,6 +319,7 @@ impl<A: Runnable> RunningNode<A> {
     /// groups over which it spreads its keys. Nodes that have different values under `name` ignore
     /// each other in all groups, and both log the setting. Nodes without it are not compared.
     /// The node has been running without the setting until this call.
+    #[doc(alias = "declare_cluster_setting")]
     pub fn require_equal(&self, name: &str, value: &str) {
         self.endpoint.require_equal(name, value);
     }
@@ -400,15 +403,18 @@ impl<A: Runnable> RunningNode<A> {
 /// Asks replicas that are about to stop to transfer their leadership, and waits a bounded time. A
 /// group in which no other node can take over is leaderless for an election timeout, as after a
 /// crash.
-fn transfer_leadership(endpoint: &Endpoint, replicas: Vec<Handle>) -> BoxFuture<'static, ()> {
+fn transfer_leadership(
+    endpoint: &Endpoint,
+    replica_handles: Vec<Handle>,
+) -> BoxFuture<'static, ()> {
     let round_trip_max = endpoint
         .round_trips()
         .into_values()
         .max()
         .unwrap_or_default();
-    let round_trip = round_trip_max + AwakeGroups::queue_of(replicas.len());
+    let round_trip = round_trip_max + AwakeGroups::queue_of(replica_handles.len());
     Box::pin(async move {
-        let transfers = replicas
+        let transfers = replica_handles
             .iter()
             .map(|replica| replica.manage(Manage::Transfer(None)));
         let _ = timeout(runtime::hand_over_within(round_trip), join_all(transfers)).await;

@@ -108,7 +108,7 @@ impl OfflineDirectory {
         }
     }
 
-    fn archive_name(&self, archive_number: usize) -> PathBuf {
+    fn numbered_archive_path(&self, archive_number: usize) -> PathBuf {
         let mut name = self.0.as_os_str().to_owned();
         name.push(format!(".damaged-{archive_number}"));
         name.into()
@@ -117,8 +117,8 @@ impl OfflineDirectory {
     /// The names under which earlier directories were [archived](Self::archive), oldest first.
     #[must_use]
     pub fn archives(&self) -> Vec<PathBuf> {
-        let names = (1..).map(|number| self.archive_name(number));
-        names.take_while(|name| name.exists()).collect()
+        let paths = (1..).map(|number| self.numbered_archive_path(number));
+        paths.take_while(|path| path.exists()).collect()
     }
 
     /// Makes room for a new directory without losing data: renames this one to `NAME.damaged-N`, or
@@ -142,7 +142,7 @@ impl OfflineDirectory {
                 remove_result.map_err(io_error("delete", path))
             });
         }
-        let archive_path = self.archive_name(self.archives().len() + 1);
+        let archive_path = self.numbered_archive_path(self.archives().len() + 1);
         // The rename becomes durable when formatting syncs the common parent directory.
         fs::rename(data_dir, &archive_path).map_err(|source| ReplaceError::Rename {
             dir: data_dir.clone(),
@@ -156,13 +156,13 @@ impl OfflineDirectory {
     /// Records that the replicas of these groups replace earlier ones, and each group's other members.
     pub(crate) fn mark_replacement(
         &self,
-        groups: BTreeMap<GroupId, Vec<NodeId>>,
+        other_members_by_group: BTreeMap<GroupId, Vec<NodeId>>,
     ) -> Result<(), StartError> {
         let (root, arrival) = (
             DataDirectory::on_real_file_system(&self.0),
             Arrival::Replacement { unnamed_from: None },
         );
-        for (group, members) in groups {
+        for (group, members) in other_members_by_group {
             if group != GROUP_ZERO {
                 root.groups_directory().create_if_missing()?;
             }
@@ -212,7 +212,7 @@ impl OfflineDirectory {
         let other_groups = other_groups.map(|group| (*group, Lsn::ZERO)).collect();
         let mut records =
             wal::read_short_groups(&RealFileSystem, &self.0, &other_groups, usize::MAX)?;
-        let mut replicas = BTreeMap::new();
+        let mut replica_disks = BTreeMap::new();
         for &group in groups {
             let directory = root.group_directory(group);
             let bootstrap_record = directory.read_bootstrap_record(group, false)?;
@@ -237,9 +237,12 @@ impl OfflineDirectory {
             {
                 Backup::in_folder(&directory.dir.join(SNAPSHOTS_DIR), &manifest)?;
             }
-            replicas.insert(group, super::host::identity(disk, bootstrap_record.removed));
+            replica_disks.insert(group, super::host::identity(disk, bootstrap_record.removed));
         }
-        Ok(Some(IntactDisk { owner, replicas }))
+        Ok(Some(IntactDisk {
+            owner,
+            replicas: replica_disks,
+        }))
     }
 }
 

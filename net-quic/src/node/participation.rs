@@ -23,8 +23,8 @@ const BOOTSTRAP_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 pub fn cluster_settings<A: Algorithm>(options: &A::Options) -> BTreeMap<String, String> {
     let mut settings = A::cluster_settings(options);
     settings.push(("algorithm", A::NAME.to_owned()));
-    let to_owned = |(name, value): (&str, String)| (name.to_owned(), value);
-    settings.into_iter().map(to_owned).collect()
+    let to_owned_pair = |(name, value): (&str, String)| (name.to_owned(), value);
+    settings.into_iter().map(to_owned_pair).collect()
 }
 
 /// The conditions under which a replica is cut off from its group: it waits for bootstrap, may have

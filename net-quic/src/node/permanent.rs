@@ -89,11 +89,14 @@ pub(super) fn store(
     permanent_settings.retain(|name, _| is_permanent(name));
     let stored_settings = check(directory, settings, has_records)?;
     // A rollback to a program without a name must not erase the recorded one.
-    if let Some(name) = stored_settings
+    if let Some(application_name) = stored_settings
         .get(application::NAME_SETTING)
         .filter(|_| has_records)
     {
-        permanent_settings.insert(application::NAME_SETTING.to_owned(), name.clone());
+        permanent_settings.insert(
+            application::NAME_SETTING.to_owned(),
+            application_name.clone(),
+        );
     }
     if stored_settings == permanent_settings {
         return Ok(());

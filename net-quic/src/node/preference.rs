@@ -119,8 +119,8 @@ impl PreferenceState {
     /// Counts the checks that a follower skipped during `wait_time`, waiting for a change. After a long wait,
     /// the next check is due immediately.
     fn count_follower_checks(&mut self, wait_time: Duration) {
-        let checks = wait_time.div_duration_f32(CHECK_INTERVAL) as u32;
-        (0..checks.clamp(1, STABLE_CHECKS_MAX)).for_each(|_| self.on_follower_check());
+        let check_count = wait_time.div_duration_f32(CHECK_INTERVAL) as u32;
+        (0..check_count.clamp(1, STABLE_CHECKS_MAX)).for_each(|_| self.on_follower_check());
     }
 
     fn on_follower_check(&mut self) {
@@ -140,12 +140,12 @@ impl PreferenceState {
 pub(super) struct Preferences {
     preference: Arc<Mutex<PreferenceState>>,
     /// Notified when the weights change.
-    changed: Arc<Notify>,
+    weights_changed: Arc<Notify>,
 }
 
 impl Preferences {
-    fn with<T>(&self, work: impl FnOnce(&mut PreferenceState) -> T) -> T {
-        work(
+    fn with<T>(&self, access: impl FnOnce(&mut PreferenceState) -> T) -> T {
+        access(
             &mut self
                 .preference
                 .lock()
@@ -159,7 +159,7 @@ impl Preferences {
         let started_at = Instant::now();
         tokio::select! {
             _ = watch.changed() => {}
-            () = self.changed.notified() => {}
+            () = self.weights_changed.notified() => {}
         }
         started_at.elapsed()
     }
@@ -206,8 +206,9 @@ impl Preferences {
                 let round_trips_by_peer = round_trips();
                 let voters = view.peers.iter().filter(is_voter);
                 let voters = voters.filter(|peer| round_trips_by_peer.contains_key(&peer.node));
-                let to = self.with(|state| state.on_leader_check(local_node, view.last, voters));
-                let Some(to) = to else {
+                let successor =
+                    self.with(|state| state.on_leader_check(local_node, view.last, voters));
+                let Some(successor) = successor else {
                     if self.with(|state| state.has_highest_weight(local_node)) {
                         self.wait_for_change(&mut watch).await;
                     }
@@ -215,18 +216,22 @@ impl Preferences {
                 };
                 // A node with a full disk would transfer leadership back.
                 if let Some(transfers) = &transfers
-                    && transfers.query_free_space([to]).await.get(&to) == Some(&Some(false))
+                    && transfers
+                        .query_free_space([successor])
+                        .await
+                        .get(&successor)
+                        == Some(&Some(false))
                 {
-                    tracing::debug!(%to, "not transferring leadership to the preferred node: its disk is full");
-                    self.with(|state| state.record_full_disk(to));
+                    tracing::debug!(to = %successor, "not transferring leadership to the preferred node: its disk is full");
+                    self.with(|state| state.record_full_disk(successor));
                     continue;
                 }
-                match handle.manage(Manage::Transfer(Some(to))).await {
+                match handle.manage(Manage::Transfer(Some(successor))).await {
                     Answer::Done(_) => {
-                        tracing::info!(%to, "leadership was handed to the preferred node")
+                        tracing::info!(to = %successor, "leadership was handed to the preferred node")
                     }
                     response => {
-                        tracing::info!(%to, answer = ?response, "leadership transfer to the preferred node failed")
+                        tracing::info!(to = %successor, answer = ?response, "leadership transfer to the preferred node failed")
                     }
                 }
             }
@@ -256,7 +261,7 @@ impl<A: Runnable> RunningNode<A> {
         let is_task_running = self.preferences.with(|state| {
             if state.weights != weights {
                 state.weights = weights;
-                self.preferences.changed.notify_one();
+                self.preferences.weights_changed.notify_one();
             }
             std::mem::replace(&mut state.is_task_running, true)
         });
@@ -324,10 +329,10 @@ mod tests {
     /// Rounding up would count a status per second as two checks, and halve the 15 minutes.
     #[test]
     fn a_follower_counts_one_check_per_second_waited_and_at_least_one() {
-        for (millis, checks) in [(100, 1), (1_010, 1), (60_500, 60)] {
+        for (millis, check_count) in [(100, 1), (1_010, 1), (60_500, 60)] {
             let mut preference = PreferenceState::default();
             preference.count_follower_checks(Duration::from_millis(millis));
-            assert_eq!(preference.follower_checks, checks, "{millis} ms");
+            assert_eq!(preference.follower_checks, check_count, "{millis} ms");
         }
     }
 
@@ -358,13 +363,14 @@ mod tests {
     #[test]
     fn preferred_node_that_keeps_failing_is_retried_with_backoff() {
         let mut preference = preferring(3);
-        let mut delays = Vec::new();
+        let mut check_counts = Vec::new();
         for _ in 0..9 {
-            delays.extend(checks_until_transfer(&mut preference, 0));
+            check_counts.extend(checks_until_transfer(&mut preference, 0));
             preference.on_follower_check();
         }
-        let expected = [10, 20, 40, 80, 160, 320, 640, 900, 900].map(|checks| checks + 1);
-        assert_eq!(delays, expected);
+        let expected_check_counts =
+            [10, 20, 40, 80, 160, 320, 640, 900, 900].map(|checks| checks + 1);
+        assert_eq!(check_counts, expected_check_counts);
     }
 
     /// Otherwise a few outages over months would delay every later transfer by 15 minutes.

@@ -92,7 +92,7 @@ mod tests {
             ..Membership::default()
         };
         let members = Members::new((1..=5).map(NodeId)).unwrap();
-        let raft = RequiredPeers::new::<raft::Raft>(&Default::default(), &members, NodeId(1));
+        let raft_peers = RequiredPeers::new::<raft::Raft>(&Default::default(), &members, NodeId(1));
         let flexible_options = multipaxos::Options {
             phase1: Some(4),
             phase2: Some(2),
@@ -101,22 +101,25 @@ mod tests {
         let flexible_peers =
             RequiredPeers::new::<multipaxos::MultiPaxos>(&flexible_options, &members, NodeId(1));
         // Node 1 leads, and node 6 is a learner.
-        for (required_peers, node, connected, is_ready) in [
-            (&raft, 1, &[2, 3][..], true),
-            (&raft, 1, &[2, 6], false),
+        for (required_peers, node, connected_nodes, is_ready) in [
+            (&raft_peers, 1, &[2, 3][..], true),
+            (&raft_peers, 1, &[2, 6], false),
             (&flexible_peers, 1, &[2], true),
-            (&raft, 2, &[1], true),
-            (&raft, 2, &[3, 4], true),
-            (&raft, 2, &[3], false),
-            (&raft, 6, &[2, 3], false),
+            (&raft_peers, 2, &[1], true),
+            (&raft_peers, 2, &[3, 4], true),
+            (&raft_peers, 2, &[3], false),
+            (&raft_peers, 6, &[2, 3], false),
         ] {
-            let connected: Vec<_> = connected.iter().copied().map(NodeId).collect();
-            let readiness =
-                required_peers.check(NodeId(node), &connected, Some((NodeId(1), &membership)));
+            let connected_nodes: Vec<_> = connected_nodes.iter().copied().map(NodeId).collect();
+            let readiness = required_peers.check(
+                NodeId(node),
+                &connected_nodes,
+                Some((NodeId(1), &membership)),
+            );
             assert_eq!(
                 readiness.is_ok(),
                 is_ready,
-                "{node} with {connected:?}: {readiness:?}"
+                "{node} with {connected_nodes:?}: {readiness:?}"
             );
         }
     }

@@ -75,12 +75,12 @@ pub(super) fn clamp_limits(
     frame_bytes_max: u32,
     durability: &Durability,
 ) -> Limits {
-    let max_bytes = (frame_bytes_max as usize).saturating_sub(MESSAGE_OVERHEAD_MAX);
-    if limits.command_bytes_max > max_bytes {
+    let command_bytes_max = (frame_bytes_max as usize).saturating_sub(MESSAGE_OVERHEAD_MAX);
+    if limits.command_bytes_max > command_bytes_max {
         tracing::warn!(
-            "commands above {max_bytes} bytes are rejected, because the frame limit is {frame_bytes_max} bytes"
+            "commands above {command_bytes_max} bytes are rejected, because the frame limit is {frame_bytes_max} bytes"
         );
-        limits.command_bytes_max = max_bytes;
+        limits.command_bytes_max = command_bytes_max;
     }
     limits.snapshot_bytes = durability.snapshot_bytes(limits.snapshot_bytes);
     limits

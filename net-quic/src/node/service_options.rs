@@ -26,9 +26,10 @@ pub(super) fn requested_limits<A: Runnable>(
     members: &Members,
     node: NodeId,
 ) -> Option<ServiceLimits> {
-    let limits =
+    let limits_of =
         |options: &A::Options| A::service(options, members, node, Boot(1)).configured_limits();
-    limits(options).filter(|requested| Some(*requested) != limits(&A::Options::default()))
+    limits_of(options)
+        .filter(|requested_limits| Some(*requested_limits) != limits_of(&A::Options::default()))
 }
 
 pub(super) fn warn_if_unused(
@@ -69,22 +70,22 @@ pub(crate) async fn start_participant<A: Runnable<Request = Request, Event = Eve
     settings: Settings<A>,
     resource: impl Resource + 'static,
 ) -> Result<RunningNode<A>, StartError> {
-    let service = |options: &A::Options, members: &Members, node, _: Boot| {
-        let (requested, mut used_limits) = (
+    let make_service = |options: &A::Options, members: &Members, node, _: Boot| {
+        let (option_limits, mut used_limits) = (
             requested_limits::<A>(options, members, node),
             atomic_commit::Limits::default(),
         );
         let mut calls_max = TRANSACTIONS_MAX;
-        if let Some(ServiceLimits::Commit(limits)) = requested
+        if let Some(ServiceLimits::Commit(limits)) = option_limits
             && limits.calls_max != used_limits.calls_max
         {
             (calls_max, used_limits.calls_max) = (limits.calls_max, limits.calls_max);
         }
         // The other limits apply only to the built-in bank service.
-        warn_if_unused(requested, Some(ServiceLimits::Commit(used_limits)));
+        warn_if_unused(option_limits, Some(ServiceLimits::Commit(used_limits)));
         // The protocol knows which node coordinates.
         let service = ExternalService::new(None, resource, calls_max, OUTCOMES_MAX);
         UnboundService::new(Box::new(service))
     };
-    start_dedicated(settings, service).await
+    start_dedicated(settings, make_service).await
 }

@@ -46,8 +46,8 @@ fn format_limit(sessions_max: usize) -> String {
 }
 
 fn parse(bytes: &[u8]) -> Option<usize> {
-    let (first, duplicate) = str::from_utf8(bytes).ok()?.trim_end().split_once(' ')?;
-    (first == duplicate).then(|| first.parse().ok())?
+    let (first_copy, second_copy) = str::from_utf8(bytes).ok()?.trim_end().split_once(' ')?;
+    (first_copy == second_copy).then(|| first_copy.parse().ok())?
 }
 
 /// The path of the file in the data directory `dir`.
@@ -267,15 +267,15 @@ mod tests {
     /// A joining node accepts no messages until then, because it could restart with another limit.
     #[tokio::test(start_paused = true)]
     async fn limit_is_written_again_after_a_disk_error() {
-        let attempts = Arc::new(AtomicU32::new(0));
-        let attempt_counter = Arc::clone(&attempts);
+        let attempt_count = Arc::new(AtomicU32::new(0));
+        let attempt_counter = Arc::clone(&attempt_count);
         let write = move || match attempt_counter.fetch_add(1, Relaxed) {
             0 | 1 => Some(Err(ErrorKind::StorageFull.into())),
             2 => Some(Ok(())),
             _ => None,
         };
         assert!(retry_write(write.clone()).await);
-        assert_eq!(attempts.load(Relaxed), 3);
+        assert_eq!(attempt_count.load(Relaxed), 3);
         assert!(!retry_write(write).await, "its replica has ended");
     }
 

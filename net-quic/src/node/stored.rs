@@ -77,7 +77,7 @@ pub fn check_stored<A: Runnable>(
     options: &A::Options,
 ) -> Result<(), StartError> {
     super::check_not_old_copy(&log.dir)?;
-    let expected = ExpectedBootstrap {
+    let expected_bootstrap = ExpectedBootstrap {
         protocol: A::NAME,
         initial_members: initial_members.clone(),
     };
@@ -88,10 +88,10 @@ pub fn check_stored<A: Runnable>(
         let bootstrap_file = BootstrapFile::check(
             &data_directory(log).group_directory(group),
             (group, has_records),
-            &expected,
+            &expected_bootstrap,
         )?;
-        let contradiction = bootstrap_file.into_mismatch().filter(|_| has_records);
-        contradiction.map_or(Ok(()), Err)?;
+        let mismatch = bootstrap_file.into_mismatch().filter(|_| has_records);
+        mismatch.map_or(Ok(()), Err)?;
         super::permanent::check(
             &data_directory(log).group_directory(group),
             &settings,
@@ -173,9 +173,9 @@ pub(super) fn replay<A: Runnable>(
     };
     let records = records.into_iter().map(|record| {
         let lsn = record.lsn;
-        let decoded = A::Record::decode(record.bytes);
-        let decoded = decoded.map_err(|source| NodeError::Record { lsn, source });
-        decoded.map(|decoded| (lsn, decoded))
+        let decoded_record = A::Record::decode(record.bytes);
+        let decoded_record = decoded_record.map_err(|source| NodeError::Record { lsn, source });
+        decoded_record.map(|decoded_record| (lsn, decoded_record))
     });
     let records: Vec<_> = records.collect::<Result<_, _>>()?;
     let protocol = A::recover(config, Boot::OFFLINE, records).map_err(NodeError::from)?;

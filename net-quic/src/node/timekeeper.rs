@@ -73,11 +73,11 @@ impl Timekeeper {
                     let is_leader = leadership.leader == Some(self.node);
                     leader_since = is_leader.then(|| (leadership.epoch, Instant::now()));
                 }
-                _ = ticks.tick() => if let Some((epoch, since)) = leader_since {
+                _ = ticks.tick() => if let Some((epoch, elected_at)) = leader_since {
                     // Open the session before reading the clock, because a lease granted meanwhile
                     // counts from this tick.
                     self.open_session().await;
-                    let led_ms = since.elapsed().as_millis() as u64;
+                    let led_ms = elected_at.elapsed().as_millis() as u64;
                     self.propose_tick(encode_tick(Tick { epoch, led: led_ms })).await;
                 }
             }

@@ -118,12 +118,15 @@ impl ClusterCa {
         let _lock_guard = lock_directory(directory);
         let old_chain = identity::read_certificates(certificate_file)?;
         let old_certificate = old_chain.first().ok_or(NameError::Unparsable)?;
-        let name = Name::of(old_certificate)?;
+        let certificate_info = Name::of(old_certificate)?;
         // Reject CA certificates too: the renewed one could not sign, and would overwrite someone's
         // saved copy.
-        if name.cluster != self.cluster || name.role == Role::Authority {
+        if certificate_info.cluster != self.cluster || certificate_info.role == Role::Authority {
             return Err(NetError::WrongIdentity {
-                found: format!("{} of cluster {}", name.role, name.cluster),
+                found: format!(
+                    "{} of cluster {}",
+                    certificate_info.role, certificate_info.cluster
+                ),
                 expected: format!(
                     "a node, a client or an operator of cluster {}",
                     self.cluster
@@ -156,18 +159,22 @@ impl ClusterCa {
         ];
         let not_yet_valid = validity_starts
             .into_iter()
-            .find(|(_, since)| *since > now + CLOCK_LAG_MAX);
-        if let Some((file, since)) = not_yet_valid {
+            .find(|(_, valid_from)| *valid_from > now + CLOCK_LAG_MAX);
+        if let Some((file, valid_from)) = not_yet_valid {
             return Err(NetError::ClockBehind {
                 file: file.to_owned(),
-                since: verify::format_date(since),
+                since: verify::format_date(valid_from),
                 now: verify::format_date(now),
             });
         }
         // Never move `not_before` forward: with a fast local clock, a valid certificate would be
         // replaced by one that other nodes reject as not yet valid.
         let not_before = valid_since.min(now - CLOCK_SKEW_ALLOWANCE);
-        let new_certificate = self.sign(name.role, &key_pair, (not_before, now + validity))?;
+        let new_certificate = self.sign(
+            certificate_info.role,
+            &key_pair,
+            (not_before, now + validity),
+        )?;
         // Preserve the file's other blocks, which may include the only copy of the key.
         let (other_pem_blocks, has_key) =
             pem_file::blocks_except_first_certificate(certificate_file)?;
@@ -228,6 +235,7 @@ impl ClusterCa {
     ///
     /// # Errors
     /// If a certificate or CRL cannot be parsed, or the system's random number generator fails.
+    #[doc(alias = "extend_crl")]
     pub fn revoke_more(
         &self,
         to_revoke: &[&CertificateDer<'_>],
@@ -243,23 +251,23 @@ impl ClusterCa {
         let (_, ca_certificate) =
             X509Certificate::from_der(&self.certificate).map_err(|_| NameError::Unparsable)?;
         for crl in earlier_crls {
-            let (_, parsed) = CertificateRevocationList::from_der(crl).map_err(|error| {
+            let (_, parsed_crl) = CertificateRevocationList::from_der(crl).map_err(|error| {
                 NetError::Tls(format!("a list of revoked certificates: {error}"))
             })?;
             if self.has_signed(crl) {
-                let revoked_entries = parsed.iter_revoked_certificates();
+                let revoked_entries = parsed_crl.iter_revoked_certificates();
                 for revoked_entry in revoked_entries.filter(|revoked_entry| {
                     revoked_entry.raw_serial() != ca_certificate.raw_serial()
                 }) {
-                    let time = revoked_entry.revocation_date.to_datetime();
-                    revoked_at_by_serial.insert(revoked_entry.raw_serial().to_vec(), time);
+                    let revoked_at = revoked_entry.revocation_date.to_datetime();
+                    revoked_at_by_serial.insert(revoked_entry.raw_serial().to_vec(), revoked_at);
                 }
             }
         }
         for certificate in to_revoke {
-            let (_, parsed) =
+            let (_, parsed_certificate) =
                 X509Certificate::from_der(certificate).map_err(|_| NameError::Unparsable)?;
-            let serial_entry = revoked_at_by_serial.entry(parsed.raw_serial().to_vec());
+            let serial_entry = revoked_at_by_serial.entry(parsed_certificate.raw_serial().to_vec());
             serial_entry.or_insert(unix_epoch + since_epoch(now));
         }
         let revoked_certs = revoked_at_by_serial.into_iter();
@@ -456,8 +464,8 @@ fn archive_replaced(
     old_certificate: &CertificateDer<'static>,
     file: &Path,
 ) -> Result<(), NetError> {
-    let exists = pem_file::entry_exists(file);
-    let mut certificates = match exists {
+    let archive_exists = pem_file::entry_exists(file);
+    let mut certificates = match archive_exists {
         true => identity::read_certificates(file)?,
         false => Vec::new(),
     };
@@ -465,14 +473,15 @@ fn archive_replaced(
     certificates.push(old_certificate.clone());
     // A node with a slow clock accepts an expired certificate for a little longer.
     let expiry_cutoff = platform::wall_clock() - CLOCK_SKEW_ALLOWANCE;
-    let is_valid = |certificate: &&CertificateDer<'_>| {
-        Name::of(certificate).is_ok_and(|name| name.not_after > expiry_cutoff)
+    let is_unexpired = |certificate: &&CertificateDer<'_>| {
+        Name::of(certificate)
+            .is_ok_and(|certificate_info| certificate_info.not_after > expiry_cutoff)
     };
-    let unexpired_certificates = certificates.iter().filter(is_valid);
+    let unexpired_certificates = certificates.iter().filter(is_unexpired);
     let text: String = unexpired_certificates
         .map(|certificate| identity::encode_pem("CERTIFICATE", certificate))
         .collect();
-    match text.is_empty() && !exists {
+    match text.is_empty() && !archive_exists {
         true => Ok(()),
         // A file without certificates would fail to parse next time.
         false if text.is_empty() => fs::remove_file(file).map_err(|source| NetError::File {

@@ -122,12 +122,12 @@ pub(super) fn explain_crl_error(error: &CertRevocationListError) -> String {
 
 /// `algorithm_id` is the content of an X.509 `AlgorithmIdentifier`, which starts with the algorithm's OID.
 fn explain_unsupported_signature(algorithm_id: &[u8]) -> String {
-    let name = match Oid::from_der(algorithm_id) {
+    let algorithm_name = match Oid::from_der(algorithm_id) {
         Ok((_, oid)) => oid2sn(&oid, oid_registry()).map_or_else(|_| oid.to_string(), Into::into),
         Err(_) => "an unknown algorithm".to_owned(),
     };
     format!(
-        "is signed with {name}, and that signature algorithm is not supported for the CA's key: \
+        "is signed with {algorithm_name}, and that signature algorithm is not supported for the CA's key: \
          sign with SHA-256 or SHA-384 and a key of type {SUPPORTED_KEYS}"
     )
 }

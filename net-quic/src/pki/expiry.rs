@@ -18,7 +18,7 @@ const WARNING_THRESHOLDS: [Duration; 3] = [
 ];
 
 /// Returns the delay until the next warning (zero if it is due now) and that warning's threshold.
-/// `remaining` is the remaining lifetime, and `last_threshold` the threshold of the last warning.
+/// `remaining_validity` is the remaining lifetime, and `last_threshold` the threshold of the last warning.
 fn next_warning(
     remaining_validity: Duration,
     last_threshold: Option<Duration>,
@@ -84,17 +84,17 @@ mod tests {
     use super::*;
 
     /// The warning times, in days before expiry, for a certificate with `days` left.
-    fn warning_days(days: u64) -> Vec<u64> {
-        let (mut remaining_validity, mut last_threshold, mut warnings) =
-            (DAY * days as u32, None, Vec::new());
+    fn warning_days(remaining_days: u64) -> Vec<u64> {
+        let (mut remaining_validity, mut last_threshold, mut days_at_warning) =
+            (DAY * remaining_days as u32, None, Vec::new());
         while let Some((delay, threshold)) = next_warning(remaining_validity, last_threshold) {
             remaining_validity -= delay;
             if delay.is_zero() {
                 last_threshold = Some(threshold);
-                warnings.push(remaining_validity.as_secs() / DAY.as_secs());
+                days_at_warning.push(remaining_validity.as_secs() / DAY.as_secs());
             }
         }
-        warnings
+        days_at_warning
     }
 
     #[test]

@@ -44,6 +44,7 @@ impl fmt::Display for Role {
 
 /// The identity that a certificate asserts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[doc(alias = "CertificateInfo")]
 pub struct Name {
     /// The cluster.
     pub cluster: ClusterId,
@@ -61,14 +62,14 @@ impl Name {
     /// # Errors
     /// If the certificate has no such name, or more than one.
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, NameError> {
-        let (_, parsed) =
+        let (_, parsed_certificate) =
             X509Certificate::from_der(certificate).map_err(|_| NameError::Unparsable)?;
-        let names = match parsed.subject_alternative_name() {
-            Ok(Some(names)) => &names.value.general_names[..],
+        let alt_names = match parsed_certificate.subject_alternative_name() {
+            Ok(Some(alt_names)) => &alt_names.value.general_names[..],
             Ok(None) => &[],
             Err(_) => return Err(NameError::Unparsable),
         };
-        let consensus_uris: Vec<&str> = names
+        let consensus_uris: Vec<&str> = alt_names
             .iter()
             .filter_map(|name| match name {
                 GeneralName::URI(uri) => uri.strip_prefix("consensus://"),
@@ -83,7 +84,7 @@ impl Name {
         Ok(Self {
             cluster,
             role,
-            not_after: not_after_of(&parsed),
+            not_after: not_after_of(&parsed_certificate),
         })
     }
 }
@@ -207,26 +208,33 @@ impl Identity {
         Ok(identity.trusting(trust))
     }
 
-    /// Reads PEM files. `trust` may hold several certificates.
+    /// Reads PEM files. `trust_file` may hold several certificates.
     ///
     /// # Errors
     /// If a file cannot be read completely or has unexpected content, or the key is accessible to
     /// other users. A key that root owns may be readable by a group, as in a mounted Kubernetes
     /// Secret. Also if the certificate does not match the key or fails [`verify`](Self::verify).
-    pub fn load(certificate: &Path, key: &Path, trust: &Path) -> Result<Self, NetError> {
-        let (chain, authorities) = (read_certificates(certificate)?, read_certificates(trust)?);
-        let identity = Self::new(chain, read_private_key(key)?, authorities);
+    pub fn load(
+        certificate_file: &Path,
+        key_file: &Path,
+        trust_file: &Path,
+    ) -> Result<Self, NetError> {
+        let (chain, authorities) = (
+            read_certificates(certificate_file)?,
+            read_certificates(trust_file)?,
+        );
+        let identity = Self::new(chain, read_private_key(key_file)?, authorities);
         let identity = identity.map_err(|error| match error {
             NetError::NotOurs(source) => NetError::NotOurs(NameError::InFile {
-                file: certificate.to_owned(),
+                file: certificate_file.to_owned(),
                 source: Box::new(source),
             }),
             error => error,
         })?;
         let files = verify::IdentityFiles {
-            certificate,
-            key,
-            trust,
+            certificate: certificate_file,
+            key: key_file,
+            trust: trust_file,
         };
         verify::check_loaded(&identity, &files)?;
         Ok(identity)
@@ -244,15 +252,15 @@ impl Identity {
     /// Every error that prevents [`load`](Self::load) from loading these files. Empty if it
     /// succeeds.
     #[must_use]
-    pub fn problems(certificate: &Path, key: &Path, trust: &Path) -> Vec<NetError> {
+    pub fn problems(certificate_file: &Path, key_file: &Path, trust_file: &Path) -> Vec<NetError> {
         let possible_errors = [
-            read_certificates(certificate).err(),
-            read_private_key(key).err(),
-            read_certificates(trust).err(),
+            read_certificates(certificate_file).err(),
+            read_private_key(key_file).err(),
+            read_certificates(trust_file).err(),
         ];
         let read_errors: Vec<_> = possible_errors.into_iter().flatten().collect();
         if read_errors.is_empty() {
-            return Self::load(certificate, key, trust)
+            return Self::load(certificate_file, key_file, trust_file)
                 .err()
                 .into_iter()
                 .collect();
@@ -274,10 +282,10 @@ impl Identity {
     ///
     /// # Errors
     /// If a file cannot be written.
-    pub fn save(&self, certificate: &Path, key: &Path) -> Result<(), NetError> {
-        let mut text = String::new();
+    pub fn save(&self, certificate_file: &Path, key_file: &Path) -> Result<(), NetError> {
+        let mut chain_pem = String::new();
         for der in &self.chain {
-            text.push_str(&encode_pem("CERTIFICATE", der));
+            chain_pem.push_str(&encode_pem("CERTIFICATE", der));
         }
         let label = match &self.key {
             PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
@@ -285,14 +293,14 @@ impl Identity {
             _ => "PRIVATE KEY",
         };
         let key_pem = encode_pem(label, self.key.secret_der());
-        if !is_same_file(certificate, key) {
-            write_atomically(certificate, &text, 0o644)?;
+        if !is_same_file(certificate_file, key_file) {
+            write_atomically(certificate_file, &chain_pem, 0o644)?;
             // Check again: a symlink that was dangling may resolve now that the certificate exists.
-            if !is_same_file(certificate, key) {
-                return write_atomically(key, &key_pem, 0o600);
+            if !is_same_file(certificate_file, key_file) {
+                return write_atomically(key_file, &key_pem, 0o600);
             }
         }
-        write_atomically(key, &(text + &key_pem), 0o600)
+        write_atomically(key_file, &(chain_pem + &key_pem), 0o600)
     }
 
     /// The identity that the certificate asserts.
@@ -315,6 +323,7 @@ impl Identity {
 
     /// The trusted CAs.
     #[must_use]
+    #[doc(alias = "root_certificates")]
     pub fn trust(&self) -> &[CertificateDer<'static>] {
         &self.trust
     }
@@ -332,6 +341,7 @@ impl Identity {
 
     /// The certificate revocation lists (CRLs).
     #[must_use]
+    #[doc(alias = "crls")]
     pub fn revoked(&self) -> &[CertificateRevocationListDer<'static>] {
         &self.crls
     }
@@ -374,13 +384,13 @@ pub(crate) fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, Ne
         let file = file.to_owned();
         return Err(NetError::KeyExposed { file, mode });
     }
-    let missing_key = || NetError::Pem {
+    let missing_key_error = || NetError::Pem {
         file: file.to_owned(),
         what: "private key",
     };
     let blocks = match pem_file::read(file)? {
         pem_file::Content::Der(der) => {
-            return PrivateKeyDer::try_from(der).map_err(|_| missing_key());
+            return PrivateKeyDer::try_from(der).map_err(|_| missing_key_error());
         }
         pem_file::Content::Blocks(blocks) => blocks,
     };
@@ -390,7 +400,7 @@ pub(crate) fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, Ne
     let keys: Vec<_> = keys.collect();
     let reject = |line, problem| Err(pem_file::error_at_line(file, line, problem));
     match &keys[..] {
-        [] => Err(missing_key()),
+        [] => Err(missing_key_error()),
         [key] if key.is_encrypted => reject(
             key.line,
             "the private key is encrypted, and a node cannot prompt for a password: decrypt it \
@@ -405,7 +415,7 @@ pub(crate) fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, Ne
                 "the private key has an unsupported format: write it as `PRIVATE KEY` (PKCS#8)",
             ),
         },
-        [_, second, ..] => reject(second.line, "a second private key: which one is meant?"),
+        [_, second_key, ..] => reject(second_key.line, "a second private key: which one is meant?"),
     }
 }
 
@@ -443,7 +453,7 @@ pub(crate) fn write_atomically(file: &Path, text: &str, mode: u32) -> Result<(),
     let target = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
     let temp_path = atomic_rename::temporary_path(&target);
     let old_metadata = fs::metadata(&target).ok();
-    let attempt = || {
+    let try_write = || {
         let mut options = fs::OpenOptions::new();
         let temp_file = options
             .write(true)
@@ -470,7 +480,7 @@ pub(crate) fn write_atomically(file: &Path, text: &str, mode: u32) -> Result<(),
         }
         install_file(temp_file, &temp_path, &target, text.as_bytes())
     };
-    attempt().map_err(|source| {
+    try_write().map_err(|source| {
         let _ = fs::remove_file(&temp_path);
         NetError::File {
             what: "write",
@@ -510,8 +520,8 @@ mod tests {
         params.not_after = rcgen::date_time_ymd(expiry_year, 1, 1);
         let name = identity_uri(ClusterId(7), Role::Client).try_into().unwrap();
         params.subject_alt_names = vec![SanType::URI(name)];
-        let signed = params.signed_by(&key, &Issuer::from_params(&issuer_params, &key));
-        signed.unwrap().into()
+        let signed_certificate = params.signed_by(&key, &Issuer::from_params(&issuer_params, &key));
+        signed_certificate.unwrap().into()
     }
 
     /// The operator has to renew an expiring intermediate CA too.

@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn only_root_may_share_a_key_with_a_group() {
         const SERVICE_UID: u32 = 10001;
-        for (mode, owner, user, is_own_group, expected) in [
+        for (mode, owner_uid, process_uid, is_own_group, expected) in [
             (0o600, SERVICE_UID, SERVICE_UID, false, true),
             (0o400, ROOT_UID, ROOT_UID, false, true),
             // A mounted Secret.
@@ -67,8 +67,12 @@ mod tests {
             (0o450, ROOT_UID, SERVICE_UID, true, false),
             (0o444, ROOT_UID, SERVICE_UID, true, false),
         ] {
-            let permitted = is_acceptable_mode(0o100_000 | mode, owner, user, || is_own_group);
-            assert_eq!(permitted, expected, "{mode:o} of {owner}, read by {user}");
+            let is_accepted =
+                is_acceptable_mode(0o100_000 | mode, owner_uid, process_uid, || is_own_group);
+            assert_eq!(
+                is_accepted, expected,
+                "{mode:o} of {owner_uid}, read by {process_uid}"
+            );
         }
     }
 }

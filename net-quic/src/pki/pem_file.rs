@@ -197,11 +197,11 @@ fn parse_blocks(text: &str) -> Result<Vec<Block>, (usize, String)> {
             .strip_prefix(label)
             .and_then(|after_block| after_block.strip_prefix(DASHES))
             .ok_or_else(|| (line, format!("a block of {label} has the end of another")))?;
-        let decoded = decode(label, body).map_err(|reason| (line, reason))?;
+        let decoded_block = decode(label, body).map_err(|reason| (line, reason))?;
         blocks.push(Block {
             line,
             text: block[..block.len() - after_block.len()].to_owned(),
-            ..decoded
+            ..decoded_block
         });
         rest = after_block;
     }

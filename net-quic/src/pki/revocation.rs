@@ -88,7 +88,7 @@ pub(crate) fn read_crls(
         pem_file::read_matching_blocks(file, pem_file::CRL_LABELS, "list of revoked certificates")?
     {
         let der = CertificateRevocationListDer::from(der);
-        let Ok(([], parsed)) = CertificateRevocationList::from_der(&der) else {
+        let Ok(([], parsed_crl)) = CertificateRevocationList::from_der(&der) else {
             let problem = "this is not a list of revoked certificates";
             return Err(pem_file::error_at_line(file, line, problem));
         };
@@ -97,7 +97,7 @@ pub(crate) fn read_crls(
             WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), tls::crypto_provider());
         let check_result = match builder.with_crls([der.clone()]).build() {
             Err(VerifierBuilderError::InvalidCrl(error)) => Err(error),
-            _ => check_issuer(&parsed, identity),
+            _ => check_issuer(&parsed_crl, identity),
         };
         check_result.map_err(|error| {
             pem_file::error_at_line(file, line, diagnosis::explain_crl_error(&error))
@@ -194,8 +194,8 @@ mod tests {
     fn a_sequential_serial_is_revoked_only_by_its_issuer() {
         let [old_ca, new_ca] = ["old", "new"].map(authority);
         let is_revoked = |crls: &[_], certificate| {
-            let revoked = RevokedCertificates::from_crls(crls).unwrap();
-            revoked.contains_any(&[certificate])
+            let revoked_certificates = RevokedCertificates::from_crls(crls).unwrap();
+            revoked_certificates.contains_any(&[certificate])
         };
         let crls = [revoke(&old_ca, &[3]), revoke(&new_ca, &[4])];
         assert!(is_revoked(&crls, issue(&old_ca, &[3])));

@@ -121,34 +121,36 @@ fn find_rejection(identity: &Identity) -> Result<Option<Rejection>, NetError> {
     let [leaf, intermediates @ ..] = identity.chain() else {
         return Err(NameError::Unparsable.into());
     };
-    let (name, now) = (identity.name(), tls::now());
-    let mut results = Vec::new();
+    let (certificate_info, now) = (identity.name(), tls::now());
+    let mut verify_results = Vec::new();
     // TLS consults only one list per issuer, whereas nodes apply them all.
     if RevokedCertificates::from_crls(identity.revoked())?.contains_any(identity.chain()) {
-        results.push(Err(CertificateError::Revoked.into()));
+        verify_results.push(Err(CertificateError::Revoked.into()));
     }
     let client_result =
         tls::client_verifier(identity)?.verify_client_cert(leaf, intermediates, now);
-    results.push(client_result.map(drop));
-    if let Role::Node(node) = name.role {
-        let server_name = ServerName::try_from(dns_name(name.cluster, node));
+    verify_results.push(client_result.map(drop));
+    if let Role::Node(node) = certificate_info.role {
+        let server_name = ServerName::try_from(dns_name(certificate_info.cluster, node));
         let server_name = server_name.map_err(|error| NetError::Tls(error.to_string()))?;
         let verifier = tls::server_verifier(identity)?;
         let server_result =
             verifier.verify_server_cert(leaf, intermediates, &server_name, &[], now);
-        results.push(server_result.map(drop));
+        verify_results.push(server_result.map(drop));
         // The verifier checks the name only once it has found the issuer.
         let parsed = ParsedCertificate::try_from(leaf);
-        results.push(parsed.and_then(|parsed| verify_server_name(&parsed, &server_name)));
+        verify_results.push(parsed.and_then(|parsed| verify_server_name(&parsed, &server_name)));
     }
     let mut rejection = None;
-    for error in results.into_iter().filter_map(Result::err) {
+    for error in verify_results.into_iter().filter_map(Result::err) {
         let problem = match error {
             Error::InvalidCertificate(CertificateError::BadSignature)
                 if has_short_rsa_key(identity) =>
             {
-                let keys = diagnosis::SUPPORTED_KEYS;
-                format!("the RSA key of its CA is too short: use a CA with a key of type {keys}")
+                let supported_keys = diagnosis::SUPPORTED_KEYS;
+                format!(
+                    "the RSA key of its CA is too short: use a CA with a key of type {supported_keys}"
+                )
             }
             Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,

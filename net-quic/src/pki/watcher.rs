@@ -16,7 +16,7 @@ type ListPaths = dyn Fn() -> Vec<PathBuf> + Send + Sync;
 
 /// Reads consistent versions of identity files, and schedules the retry of a failed reload.
 pub struct IdentityWatcher {
-    paths: Arc<ListPaths>,
+    list_paths: Arc<ListPaths>,
     /// The files that the paths resolved to when they were last read.
     targets: Vec<Option<PathBuf>>,
     /// `None` if the last reload succeeded.
@@ -30,32 +30,35 @@ struct Failure {
 }
 
 impl IdentityWatcher {
-    /// Watches the files that `paths` lists.
-    pub fn new(paths: impl Fn() -> Vec<PathBuf> + Send + Sync + 'static) -> Self {
+    /// Watches the files that `list_paths` lists.
+    pub fn new(list_paths: impl Fn() -> Vec<PathBuf> + Send + Sync + 'static) -> Self {
         Self {
             targets: Vec::new(),
-            paths: Arc::new(paths),
+            list_paths: Arc::new(list_paths),
             failure: None,
         }
     }
 
     /// Marks the current links as read, for a caller that is about to read the files itself. Blocks.
     pub fn mark_read(&mut self) {
-        self.targets = resolve_symlinks(&*self.paths);
+        self.targets = resolve_symlinks(&*self.list_paths);
     }
 
     /// Whether a symbolic link was swapped since the files were last read.
     pub async fn is_relinked(&self) -> bool {
-        let paths = Arc::clone(&self.paths);
-        blocking(move || resolve_symlinks(&*paths)).await != self.targets
+        let list_paths = Arc::clone(&self.list_paths);
+        blocking(move || resolve_symlinks(&*list_paths)).await != self.targets
     }
 
     /// Runs `read` on a blocking thread, and again if a link was swapped meanwhile.
-    pub async fn read<T: Send + 'static>(&mut self, read: impl Fn() -> T + Send + 'static) -> T {
-        let paths = Arc::clone(&self.paths);
+    pub async fn read<T: Send + 'static>(
+        &mut self,
+        read_files: impl Fn() -> T + Send + 'static,
+    ) -> T {
+        let list_paths = Arc::clone(&self.list_paths);
         let read_one_version = move || loop {
-            let (targets_before, contents) = (resolve_symlinks(&*paths), read());
-            if resolve_symlinks(&*paths) == targets_before {
+            let (targets_before, contents) = (resolve_symlinks(&*list_paths), read_files());
+            if resolve_symlinks(&*list_paths) == targets_before {
                 return (targets_before, contents);
             }
         };
@@ -68,7 +71,7 @@ impl IdentityWatcher {
     pub fn record(&mut self, result: Result<(), NetError>) -> Option<NetError> {
         let (previous_failure, error) = (self.failure.take(), result.err()?);
         let message = error.to_string();
-        let is_new = previous_failure
+        let is_new_error = previous_failure
             .as_ref()
             .is_none_or(|failure| failure.message != message);
         let delay = previous_failure.map_or(RETRY_DELAY_MIN, |failure| {
@@ -79,7 +82,7 @@ impl IdentityWatcher {
             retry_at: Instant::now() + delay,
             delay,
         });
-        is_new.then_some(error)
+        is_new_error.then_some(error)
     }
 
     /// The time until the next retry, if the last reload failed.
@@ -88,7 +91,7 @@ impl IdentityWatcher {
     }
 }
 
-fn resolve_symlinks(paths: &ListPaths) -> Vec<Option<PathBuf>> {
-    let target = |path| fs::canonicalize(path).ok();
-    paths().into_iter().map(target).collect()
+fn resolve_symlinks(list_paths: &ListPaths) -> Vec<Option<PathBuf>> {
+    let resolve_target = |path| fs::canonicalize(path).ok();
+    list_paths().into_iter().map(resolve_target).collect()
 }

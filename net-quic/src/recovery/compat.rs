@@ -44,12 +44,12 @@ pub fn restore<A: Runnable>(
 /// [`RecoveryError`].
 #[deprecated(note = "use `create_cluster` with `Source::Backup`")]
 pub fn restore_unless<A: Runnable>(
-    stopped: &AtomicBool,
+    cancelled: &AtomicBool,
     backup: &Backup,
     dir: &Path,
     addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
-    let options = RecoveryOptions::default().with_cancellation(stopped);
+    let options = RecoveryOptions::default().with_cancellation(cancelled);
     create_cluster::<A>(Source::Backup(backup), dir, addresses, options)
 }
 
@@ -73,12 +73,12 @@ pub fn restore_groups<A: Runnable>(
 /// [`RecoveryError`].
 #[deprecated(note = "use `create_cluster` with `Source::GroupsBackup`")]
 pub fn restore_groups_unless<A: Runnable>(
-    stopped: &AtomicBool,
+    cancelled: &AtomicBool,
     backup: &GroupsBackup,
     dir: &Path,
     addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
-    let options = RecoveryOptions::default().with_cancellation(stopped);
+    let options = RecoveryOptions::default().with_cancellation(cancelled);
     create_cluster::<A>(Source::GroupsBackup(backup), dir, addresses, options)
 }
 
@@ -107,12 +107,12 @@ pub fn recover<A: Runnable>(
 /// [`RecoveryError`].
 #[deprecated(note = "use `create_cluster` with `Source::Survivors`")]
 pub fn recover_unless<A: Runnable>(
-    stopped: &AtomicBool,
+    cancelled: &AtomicBool,
     survivor: &Survivor,
     dir: &Path,
     addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
-    let options = RecoveryOptions::default().with_cancellation(stopped);
+    let options = RecoveryOptions::default().with_cancellation(cancelled);
     create_cluster::<A>(
         Source::Survivors(slice::from_ref(survivor)),
         dir,
@@ -141,12 +141,12 @@ pub fn recover_groups<A: Runnable>(
 /// [`RecoveryError`].
 #[deprecated(note = "use `create_cluster` with `Source::Hosts`")]
 pub fn recover_groups_unless<A: Runnable>(
-    stopped: &AtomicBool,
+    cancelled: &AtomicBool,
     hosts: &[HostSurvivor],
     dir: &Path,
     addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
-    let options = RecoveryOptions::default().with_cancellation(stopped);
+    let options = RecoveryOptions::default().with_cancellation(cancelled);
     create_cluster::<A>(Source::Hosts(hosts), dir, addresses, options)
 }
 
@@ -172,7 +172,7 @@ pub fn recover_with_state<A: LogProtocol, S: StateMachine + 'static>(
 }
 
 /// [`create_cluster`] from [`Source::Hosts`], with [`RecoveryOptions::with_state`].
-/// `open` is called only for the best survivor of each group. It may fail with `NotFound` for one
+/// `open_state` is called only for the best survivor of each group. It may fail with `NotFound` for one
 /// that does not [need](Survivor::needs_state) a state.
 ///
 /// # Errors
@@ -180,23 +180,22 @@ pub fn recover_with_state<A: LogProtocol, S: StateMachine + 'static>(
 #[deprecated(note = "use `create_cluster` with `Source::Hosts`")]
 pub fn recover_groups_with_state<A: LogProtocol, S: StateMachine + 'static>(
     hosts: &[HostSurvivor],
-    mut open: impl FnMut(&Survivor) -> io::Result<S>,
+    mut open_state: impl FnMut(&Survivor) -> io::Result<S>,
     dir: &Path,
     addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
     let best_survivors = HostSurvivor::best(hosts)?;
     let options = RecoveryOptions::default().with_state::<A, S>(|survivor| {
-        if !best_survivors
-            .iter()
-            .any(|best| (best.group(), best.dir()) == (survivor.group(), survivor.dir()))
-        {
+        if !best_survivors.iter().any(|best_survivor| {
+            (best_survivor.group(), best_survivor.dir()) == (survivor.group(), survivor.dir())
+        }) {
             return Ok(None);
         }
-        match open(survivor) {
+        match open_state(survivor) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && !survivor.needs_state() => {
                 Ok(None)
             }
-            opened => opened.map(Some),
+            open_result => open_result.map(Some),
         }
     });
     create_cluster::<A>(Source::Hosts(hosts), dir, addresses, options)

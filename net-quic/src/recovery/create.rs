@@ -73,7 +73,7 @@ impl<'a> RecoveryOptions<'a> {
     }
 
     /// For a state machine of protocol `A` that keeps its state
-    /// [on disk](StateMachine::make_durable). `open` is called once for each survivor of each group,
+    /// [on disk](StateMachine::make_durable). `open_state` is called once for each survivor of each group,
     /// and returns that replica's state, or `None` if it has none. The states are only read. The
     /// nodes of the new cluster start with empty states.
     ///
@@ -83,11 +83,11 @@ impl<'a> RecoveryOptions<'a> {
     #[must_use]
     pub fn with_state<A: LogProtocol, S: StateMachine + 'static>(
         mut self,
-        mut open: impl FnMut(&Survivor) -> io::Result<Option<S>> + 'a,
+        mut open_state: impl FnMut(&Survivor) -> io::Result<Option<S>> + 'a,
     ) -> Self {
         self.seed_from_state = Some(Box::new(move |survivor, recovered_through, temp_dir| {
             let dir = group_dir(survivor.dir(), survivor.group());
-            let state = open(survivor).map_err(map_io_error("opening the state of", &dir))?;
+            let state = open_state(survivor).map_err(map_io_error("opening the state of", &dir))?;
             let state = state.filter(|state| Some(state.applied()) > recovered_through);
             state
                 .map(|state| with_state::seed_data::<A, S>(survivor, state, temp_dir))
@@ -112,12 +112,12 @@ impl<'a> RecoveryOptions<'a> {
     ) -> Result<SeedData, RecoveryError> {
         let best_survivor = Survivor::best(survivors).ok_or(RecoveryError::NoGroups)?;
         let origin = |survivor: &Survivor| (survivor.cluster(), survivor.group());
-        if let Some(other) = survivors
+        if let Some(other_survivor) = survivors
             .iter()
-            .find(|other| origin(other) != origin(best_survivor))
+            .find(|other_survivor| origin(other_survivor) != origin(best_survivor))
         {
-            let dirs =
-                [best_survivor, other].map(|survivor| group_dir(survivor.dir(), survivor.group()));
+            let dirs = [best_survivor, other_survivor]
+                .map(|survivor| group_dir(survivor.dir(), survivor.group()));
             return Err(RecoveryError::DifferentClusters(dirs));
         }
         let Some(seed_from_state) = &mut self.seed_from_state else {
@@ -126,12 +126,12 @@ impl<'a> RecoveryOptions<'a> {
         let mut seed_data = seed_from_state(best_survivor, None, temp_dir)?
             .map_or_else(|| best_survivor.seed_data(), Ok)?;
         // A node whose log is full keeps applying, so the shortest log may have the newest state.
-        for other in survivors
+        for other_survivor in survivors
             .iter()
-            .filter(|other| !std::ptr::eq(*other, best_survivor))
+            .filter(|other_survivor| !std::ptr::eq(*other_survivor, best_survivor))
         {
             let last_index = Some(seed_data.history.last());
-            seed_data = seed_from_state(other, last_index, temp_dir)?.unwrap_or(seed_data);
+            seed_data = seed_from_state(other_survivor, last_index, temp_dir)?.unwrap_or(seed_data);
         }
         Ok(seed_data)
     }
@@ -157,11 +157,11 @@ pub fn create_cluster<A: Runnable>(
     }
     // Holds the snapshots that are taken of states on disk.
     let temp_dir = TempDirectory(atomic_rename::temporary_path(dir));
-    let groups = match source {
+    let group_seeds = match source {
         Source::Backup(backup) => vec![SeedData::of_backup::<A>(GROUP_ZERO, backup)],
         Source::GroupsBackup(backup) => {
-            let groups = backup.groups().iter();
-            groups
+            let group_seeds = backup.groups().iter();
+            group_seeds
                 .map(|(group, backup)| SeedData::of_backup::<A>(*group, backup))
                 .collect()
         }
@@ -173,9 +173,10 @@ pub fn create_cluster<A: Runnable>(
             vec![seed_data]
         }
         Source::Hosts(hosts) => {
-            let groups = HostSurvivor::survivors_by_group(hosts)?.into_iter();
-            let groups = groups.map(|survivors| options.seed_data(&survivors, &temp_dir.0));
-            groups.collect::<Result<_, _>>()?
+            let group_seeds = HostSurvivor::survivors_by_group(hosts)?.into_iter();
+            let group_seeds =
+                group_seeds.map(|survivors| options.seed_data(&survivors, &temp_dir.0));
+            group_seeds.collect::<Result<_, _>>()?
         }
         Source::Registers(survivors) if survivors.is_quorum() || options.allows_minority => {
             vec![survivors.seed_data::<A>()?]
@@ -185,7 +186,7 @@ pub fn create_cluster<A: Runnable>(
     let never_cancelled = AtomicBool::new(false);
     write_cluster::<A>(
         options.cancelled.unwrap_or(&never_cancelled),
-        groups,
+        group_seeds,
         dir,
         addresses,
     )
@@ -193,11 +194,13 @@ pub fn create_cluster<A: Runnable>(
 
 fn write_cluster<A: Runnable>(
     cancelled: &AtomicBool,
-    mut groups: Vec<SeedData>,
+    mut group_seeds: Vec<SeedData>,
     dir: &Path,
     addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
-    let mut snapshots = groups.iter().filter_map(|group| group.snapshot.as_ref());
+    let mut snapshots = group_seeds
+        .iter()
+        .filter_map(|seed_data| seed_data.snapshot.as_ref());
     if let Some(checkpoint) = snapshots.find(|snapshot| !snapshot.manifest().id.is_self_contained())
     {
         return Err(RecoveryError::NeedsState(checkpoint.file().to_owned()));
@@ -212,13 +215,13 @@ fn write_cluster<A: Runnable>(
         voters: nodes.clone().map(member).collect(),
         ..Membership::default()
     };
-    for group in &mut groups {
-        group.history = std::mem::take(&mut group.history).founded_by(&members);
+    for seed_data in &mut group_seeds {
+        seed_data.history = std::mem::take(&mut seed_data.history).founded_by(&members);
     }
     let cluster = ClusterDir::from_path(dir, addresses);
     let is_new = cluster.create(|staging_dir| {
         for node in nodes {
-            seed::seed_directory::<A>(cancelled, &staging_dir.data(node), &groups)?;
+            seed::seed_directory::<A>(cancelled, &staging_dir.data(node), &group_seeds)?;
         }
         Ok::<_, RecoveryError>(())
     })?;

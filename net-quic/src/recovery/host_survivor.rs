@@ -126,8 +126,8 @@ impl HostSurvivor {
     /// If the hosts belong to different clusters or have no group, or if no replica of some group
     /// is intact.
     pub fn best(hosts: &[Self]) -> Result<Vec<Survivor>, RecoveryError> {
-        let groups = Self::survivors_by_group(hosts)?;
-        let best_survivors = groups
+        let survivors_by_group = Self::survivors_by_group(hosts)?;
+        let best_survivors = survivors_by_group
             .iter()
             .filter_map(|survivors| Survivor::best(survivors));
         Ok(best_survivors.cloned().collect())
@@ -135,15 +135,18 @@ impl HostSurvivor {
 
     /// The survivors of each group, at least one. Fails like [`best`](Self::best).
     pub(super) fn survivors_by_group(hosts: &[Self]) -> Result<Vec<Vec<Survivor>>, RecoveryError> {
-        if let Some(other) = hosts.iter().find(|host| host.cluster != hosts[0].cluster) {
-            let dirs = [hosts[0].dir.clone(), other.dir.clone()];
+        if let Some(other_host) = hosts.iter().find(|host| host.cluster != hosts[0].cluster) {
+            let dirs = [hosts[0].dir.clone(), other_host.dir.clone()];
             return Err(RecoveryError::DifferentClusters(dirs));
         }
-        let mut replicas = BTreeMap::<_, Vec<_>>::new();
+        let mut survivors_by_group = BTreeMap::<_, Vec<_>>::new();
         for (group, survivor) in hosts.iter().flat_map(|host| &host.groups) {
-            replicas.entry(*group).or_default().extend(survivor.clone());
+            survivors_by_group
+                .entry(*group)
+                .or_default()
+                .extend(survivor.clone());
         }
-        if replicas.is_empty() {
+        if survivors_by_group.is_empty() {
             return Err(RecoveryError::NoGroups);
         }
         let require_survivors = |(group, mut survivors): (_, Vec<_>)| {
@@ -153,7 +156,10 @@ impl HostSurvivor {
                 false => Ok(survivors),
             }
         };
-        replicas.into_iter().map(require_survivors).collect()
+        survivors_by_group
+            .into_iter()
+            .map(require_survivors)
+            .collect()
     }
 
     /// The data directory.

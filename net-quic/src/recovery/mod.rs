@@ -92,6 +92,7 @@ pub enum RecoveryError {
         dir.display(),
         groups.len()
     )]
+    #[doc(alias = "MultipleGroups")]
     MoreGroups {
         /// The directory.
         dir: PathBuf,
@@ -130,6 +131,7 @@ pub enum RecoveryError {
     },
     /// The caller cancelled the recovery; see [`RecoveryOptions::with_cancellation`].
     #[error("stopped: no cluster was created")]
+    #[doc(alias = "Cancelled")]
     Stopped,
     /// An I/O operation failed.
     #[error("{operation} {} failed: {source}", file.display())]

@@ -49,10 +49,10 @@ impl RegisterSurvivors {
         options: &A::Options,
     ) -> Result<Self, RecoveryError> {
         // All are locked at once: a quorum proves nothing if one node could accept more meanwhile.
-        let open = |dir: &PathBuf| Ok((StoppedNode::open(dir)?, read_bootstrap_record(dir)?));
+        let open_node = |dir: &PathBuf| Ok((StoppedNode::open(dir)?, read_bootstrap_record(dir)?));
         let nodes: Vec<_> = dirs
             .iter()
-            .map(open)
+            .map(open_node)
             .collect::<Result<_, RecoveryError>>()?;
         let first_log = &nodes.first().ok_or(RecoveryError::NoGroups)?.0.log;
         let (mut acceptors, mut intact_nodes, mut warnings) =

@@ -70,12 +70,12 @@ impl SeedData {
     }
 }
 
-/// Writes `groups` into `data_dir`, a directory of a new [`ClusterDir`](crate::ClusterDir) on which no
+/// Writes `group_seeds` into `data_dir`, a directory of a new [`ClusterDir`](crate::ClusterDir) on which no
 /// node has run. Returns early once `cancelled` is true.
 pub(super) fn seed_directory<A: Runnable>(
     cancelled: &AtomicBool,
     data_dir: &Path,
-    groups: &[SeedData],
+    group_seeds: &[SeedData],
 ) -> Result<(), RecoveryError> {
     let files = RealFileSystem;
     let (identity, _) = wal::whose(data_dir)?;
@@ -90,7 +90,7 @@ pub(super) fn seed_directory<A: Runnable>(
         progress.clone(),
     )?;
     let mut last_lsns = Vec::new();
-    for seed_data in groups {
+    for seed_data in group_seeds {
         let (group, dir) = (seed_data.group, group_dir(data_dir, seed_data.group));
         if group != GROUP_ZERO {
             for dir in [&data_dir.join(GROUPS_DIR), &dir] {
@@ -102,7 +102,7 @@ pub(super) fn seed_directory<A: Runnable>(
         }
         let history = copy_snapshot(cancelled, &dir, identity.cluster, seed_data)?;
         let mut batch = Append::new(group, opened_wal.durable(group).next());
-        let mut push = |encode: &dyn Fn(&mut Vec<u8>)| {
+        let mut push_record = |encode: &dyn Fn(&mut Vec<u8>)| {
             if batch.bytes.len() >= BATCH_BYTES {
                 let next_batch = Append::new(group, batch.last().next());
                 opened_wal
@@ -113,11 +113,11 @@ pub(super) fn seed_directory<A: Runnable>(
         };
         if let Some(records) = &seed_data.register_records {
             for record in records {
-                push(&|out| out.extend_from_slice(record));
+                push_record(&|out| out.extend_from_slice(record));
             }
         } else {
             for record in A::founded_on(&history).ok_or(RecoveryError::NoLog(A::NAME))? {
-                push(&|out| record.encode(out));
+                push_record(&|out| record.encode(out));
             }
         }
         last_lsns.push((group, batch.last()));
@@ -126,8 +126,9 @@ pub(super) fn seed_directory<A: Runnable>(
             let write_result = session_limit::write(&files, &dir, sessions_max);
             write_result.map_err(map_io_error("writing the session limit into", &dir))?;
         }
-        if let Some(name) = seed_data.application()? {
-            let write_result = application::record(&dir, &name).map_err(io::Error::other);
+        if let Some(application_name) = seed_data.application()? {
+            let write_result =
+                application::record(&dir, &application_name).map_err(io::Error::other);
             write_result.map_err(map_io_error("recording the application in", &dir))?;
         }
         if seed_data.register_records.is_none() {

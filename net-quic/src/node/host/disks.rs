@@ -57,7 +57,7 @@ struct State {
 
 /// Replaces each [`UNKNOWN_DISK`] with the disk of that node's current connection. Returns whether any
 /// was replaced.
-fn resolve_unknown(
+fn resolve_unknown_disks(
     initial_disks: &mut Disks,
     connected_disk: impl Fn(NodeId) -> Option<DiskId>,
 ) -> bool {
@@ -123,19 +123,19 @@ impl PeerDisks {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         let mut resolved_groups = Vec::new();
         for (group, initial_disks) in &mut state.bootstrap_disks {
-            if resolve_unknown(initial_disks, &connected_disk) {
+            if resolve_unknown_disks(initial_disks, &connected_disk) {
                 resolved_groups.push(*group);
             }
         }
-        let previous_count = state.first_disks.len();
+        let previous_peer_count = state.first_disks.len();
         for (node, disk) in peer_disks {
             let first_disk = *self.configured_disks.get(node).unwrap_or(disk);
             state.first_disks.entry(*node).or_insert(first_disk);
         }
-        let has_changed = state.first_disks.len() > previous_count;
+        let has_new_peer = state.first_disks.len() > previous_peer_count;
         drop(state);
         let mut groups_to_save = self.unsaved_groups().clone();
-        groups_to_save.extend(has_changed.then_some(None));
+        groups_to_save.extend(has_new_peer.then_some(None));
         groups_to_save.extend(resolved_groups.into_iter().map(Some));
         groups_to_save
             .into_iter()
@@ -226,11 +226,11 @@ impl PeerDisks {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         // Disks that were resolved earlier stay resolved.
         let previous_disks = state.bootstrap_disks.remove(&group).unwrap_or_default();
-        resolve_unknown(&mut initial_disks, |node| {
+        resolve_unknown_disks(&mut initial_disks, |node| {
             previous_disks.get(&node).copied()
         });
         // Under the lock, so that `record_disks` handles any node that connects later.
-        let has_changed = resolve_unknown(&mut initial_disks, connected_disk);
+        let has_changed = resolve_unknown_disks(&mut initial_disks, connected_disk);
         state.bootstrap_disks.insert(group, initial_disks);
         has_changed
     }

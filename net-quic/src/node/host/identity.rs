@@ -167,16 +167,16 @@ impl ReplicaIdentity {
         ));
     }
 
-    fn with_rosters<T>(&self, read: impl FnOnce(Option<&[Roster]>) -> T) -> T {
+    fn with_rosters<T>(&self, read_rosters: impl FnOnce(Option<&[Roster]>) -> T) -> T {
         match self.membership_source.get() {
-            Some(MembershipSource::Rosters(rosters)) => read(Some(&rosters.borrow())),
+            Some(MembershipSource::Rosters(rosters)) => read_rosters(Some(&rosters.borrow())),
             Some(MembershipSource::Service(membership)) => {
-                let roster =
+                let to_rosters =
                     |membership: &Group| [Roster::of_group(membership, self.node, self.own_disk)];
-                let rosters = membership.borrow().as_deref().map(roster);
-                read(rosters.as_ref().map(|rosters| &rosters[..]))
+                let rosters = membership.borrow().as_deref().map(to_rosters);
+                read_rosters(rosters.as_ref().map(|rosters| &rosters[..]))
             }
-            None => read(None),
+            None => read_rosters(None),
         }
     }
 
@@ -199,11 +199,11 @@ impl ReplicaIdentity {
             return CompactIdentity::UNNAMED;
         };
         // A replica that was added after this roster would reject the outdated identity in it.
-        let is_later =
+        let is_added_later =
             |claim: &Claim| claim.disk != listed_disk && claim.standing.listed_at() > commit_index;
         match locked(&self.accepted_claims)
             .get(&node)
-            .is_some_and(is_later)
+            .is_some_and(is_added_later)
         {
             true => CompactIdentity::UNNAMED,
             false => CompactIdentity::from_identity(listed_disk),
@@ -408,7 +408,12 @@ impl<M> Clone for AddressedInbox<M> {
 }
 
 impl<M: Wire + Send + 'static> Inbound<AddressedMessage<M>> for AddressedInbox<M> {
-    async fn receive(&self, node: NodeId, addressed_message: AddressedMessage<M>, bytes: usize) {
+    async fn receive(
+        &self,
+        node: NodeId,
+        addressed_message: AddressedMessage<M>,
+        message_bytes: usize,
+    ) {
         let AddressedMessage {
             to,
             sender,
@@ -416,7 +421,7 @@ impl<M: Wire + Send + 'static> Inbound<AddressedMessage<M>> for AddressedInbox<M
         } = addressed_message;
         match message {
             Ok(message) if self.identity.accepts(node, to, sender) => {
-                self.inbox.offer(node, message, bytes);
+                self.inbox.offer(node, message, message_bytes);
             }
             Ok(_) => {}
             Err(error) => {

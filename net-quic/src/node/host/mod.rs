@@ -141,9 +141,13 @@ impl Host {
     /// # Panics
     /// Outside a tokio runtime.
     pub async fn start(settings: HostSettings) -> Result<Self, StartError> {
-        let nodes = settings.nodes.clone();
+        let node_addresses = settings.nodes.clone();
         let host = Self::open(settings, None).await?;
-        host.connect(nodes.into_iter().map(|(node, address)| (node, [address])));
+        host.connect(
+            node_addresses
+                .into_iter()
+                .map(|(node, address)| (node, [address])),
+        );
         Ok(host)
     }
 
@@ -179,6 +183,7 @@ impl Host {
 
     /// What recovery found and repaired when the log was opened.
     #[must_use]
+    #[doc(alias = "recovery_report")]
     pub fn report(&self) -> &wal::Report {
         &self.inner.node_context.recovery_report
     }
@@ -186,6 +191,7 @@ impl Host {
     /// The number of disk syncs since the start, across all groups. `None` for an in-memory host,
     /// and after shutdown.
     #[must_use]
+    #[doc(alias = "sync_count")]
     pub fn syncs(&self) -> Option<u64> {
         self.inner.disk.sync_count()
     }
@@ -216,6 +222,7 @@ impl Host {
     /// groups over which it spreads its keys. Nodes that have different values under `name` ignore
     /// each other in all groups, and both log the setting. Nodes without it are not compared.
     /// Call it before starting replicas.
+    #[doc(alias = "declare_cluster_setting")]
     pub fn require_equal(&self, name: &str, value: &str) {
         self.inner.node_context.endpoint.require_equal(name, value);
     }
@@ -273,9 +280,10 @@ impl Host {
         if timeout(SHUTDOWN_TIMEOUT, all_stopped).await.is_err() {
             let [running_groups, changing_groups] = active_states.map(|state| {
                 let unfinished_groups = self.groups().into_iter();
-                let unfinished_groups = unfinished_groups.filter(|hosted| hosted.state == state);
+                let unfinished_groups =
+                    unfinished_groups.filter(|hosted_group| hosted_group.state == state);
                 unfinished_groups
-                    .map(|hosted| hosted.group.0)
+                    .map(|hosted_group| hosted_group.group.0)
                     .collect::<Vec<_>>()
             });
             if !running_groups.is_empty() {
@@ -319,27 +327,27 @@ impl Inner {
         let sync_count = self.disk.sync_count();
         counts.extend(sync_count.map(|sync_count| ("syncs", sync_count)));
         let groups = self.groups.list();
-        let groups = groups.iter().map(|hosted| {
-            let watch = watches.get(&hosted.group);
+        let groups = groups.iter().map(|hosted_group| {
+            let watch = watches.get(&hosted_group.group);
             GroupStatus {
-                group: hosted.group.0,
-                state: match &hosted.state {
+                group: hosted_group.group.0,
+                state: match &hosted_group.state {
                     GroupState::Stopped => "stopped",
                     GroupState::Failed(_) => "failed",
                     GroupState::Running => "running",
                     GroupState::Changing => "changing",
                 }
                 .to_owned(),
-                why: match &hosted.state {
+                why: match &hosted_group.state {
                     GroupState::Failed(reason) => Some(reason.clone()),
                     _ => None,
                 },
-                algorithm: hosted.protocol.clone(),
+                algorithm: hosted_group.protocol.clone(),
                 leader: watch
                     .and_then(|watch| watch.status().leader)
                     .map(|leader| leader.0),
                 applied: watch.map(|watch| watch.counts().applied),
-                holds_log: self.disk.with(|disk| disk.is_held_by(hosted.group)),
+                holds_log: self.disk.with(|disk| disk.is_held_by(hosted_group.group)),
             }
         });
         let (connected_nodes, certificate_validity) = self.node_context.endpoint.weak_status()();

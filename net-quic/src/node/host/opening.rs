@@ -98,11 +98,11 @@ impl Metadata {
 /// Rejects a directory that a dedicated host cannot serve, without changing it. Blocks on the disk.
 fn check_dedicated(
     directory: DataDirectory,
-    expected: &ExpectedBootstrap,
+    expected_bootstrap: &ExpectedBootstrap,
 ) -> Result<(), StartError> {
     match directory.other_groups(iter::empty())? {
         groups if groups.is_empty() => {
-            BootstrapFile::check(&directory, (GROUP_ZERO, false), expected).map(drop)
+            BootstrapFile::check(&directory, (GROUP_ZERO, false), expected_bootstrap).map(drop)
         }
         groups => Err(StartError::MoreGroups {
             dir: directory.dir,
@@ -151,9 +151,9 @@ async fn open(
     let address = settings.listen.or(settings.nodes.get(&node).copied());
     let address = address.ok_or(StartError::Members { node, source: None })?;
     let directory = DataDirectory::from_durability(&durability, &settings.files);
-    if let Some((directory, expected)) = directory.clone().zip(sole_replica) {
+    if let Some((directory, expected_bootstrap)) = directory.clone().zip(sole_replica) {
         // Check before opening the log, which advances the boot number.
-        run_blocking(move || check_dedicated(directory, &expected)).await?;
+        run_blocking(move || check_dedicated(directory, &expected_bootstrap)).await?;
     }
     let storage_settings = (durability.clone(), settings.files);
     let opened_storage =
@@ -164,7 +164,7 @@ async fn open(
         }
         (None, _) => Metadata::default(),
     };
-    let groups = build_group_entries(
+    let group_entries = build_group_entries(
         &opened_storage.disk,
         opened_storage.records,
         &opened_storage.last_lsns,
@@ -184,12 +184,12 @@ async fn open(
     let witness = opened_storage
         .lineage
         .as_ref()
-        .map(|store| Arc::clone(&store.witness));
+        .map(|lineage_store| Arc::clone(&lineage_store.witness));
     // The endpoint accepts no connection until `connect`, so the recorded disks are installed
     // before the first handshake is checked against them.
     let endpoint = Endpoint::bind_idle(config, tenancy, witness.unwrap_or_default())?;
-    if let Some(store) = opened_storage.lineage {
-        store.spawn_store_task(&endpoint);
+    if let Some(lineage_store) = opened_storage.lineage {
+        lineage_store.spawn_store_task(&endpoint);
     }
     if let Some(root_file) = &metadata.root_file {
         root_file.announce_disks_to(&endpoint);
@@ -217,7 +217,7 @@ async fn open(
         disk: OpenDisk::new(opened_storage.disk),
         durability,
         directory,
-        groups: Arc::new(GroupTable::new(groups)),
+        groups: Arc::new(GroupTable::new(group_entries)),
         peer_disks,
         confirmations: metadata.confirmations,
     });

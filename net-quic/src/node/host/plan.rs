@@ -251,7 +251,7 @@ impl ReplicaPlan {
     }
 
     /// Whether the replica was added after bootstrap.
-    pub(super) fn joins(&self) -> bool {
+    pub(super) fn has_joined(&self) -> bool {
         self.arrival != Arrival::InitialMember
     }
 }

@@ -90,10 +90,10 @@ impl Reclaimer {
             // A group that no longer pins the log starts its delay afresh the next time.
             pinning_since.retain(|group, _| blocking_groups.contains_key(group));
             let mut due_groups = Vec::new();
-            for (group, bytes) in blocking_groups {
-                let since = pinning_since.entry(group).or_insert_with(Instant::now);
-                if since.elapsed() >= COPY_DELAY {
-                    due_groups.push((group, bytes));
+            for (group, record_bytes) in blocking_groups {
+                let pinned_at = pinning_since.entry(group).or_insert_with(Instant::now);
+                if pinned_at.elapsed() >= COPY_DELAY {
+                    due_groups.push((group, record_bytes));
                 }
             }
             // Reading a long log is slow, so keep asking the running replicas meanwhile.
@@ -111,15 +111,16 @@ impl Reclaimer {
     fn request_release(&self) -> Option<SortedMap<GroupId, usize>> {
         self.disk.with(|disk| {
             disk.reclaim();
-            let Some(log) = &self.log else {
+            let Some(wal_info) = &self.log else {
                 return SortedMap::new();
             };
             let mut blocking_groups = self.groups.copyable_groups();
             // Records that a full disk has not written yet cannot be read back.
             blocking_groups.retain(|(group, _)| disk.is_held_by(*group) && disk.is_written(*group));
             if !blocking_groups.is_empty() {
-                let (log_bytes, free_bytes) = (disk.length(), log.free_bytes());
-                blocking_groups.retain(|(_, bytes)| is_copy_due(*bytes, log_bytes, free_bytes));
+                let (log_bytes, free_bytes) = (disk.length(), wal_info.free_bytes());
+                blocking_groups
+                    .retain(|(_, record_bytes)| is_copy_due(*record_bytes, log_bytes, free_bytes));
             }
             blocking_groups.into_iter().collect()
         })
@@ -133,10 +134,10 @@ impl Reclaimer {
         if due_groups.is_empty() {
             return None;
         }
-        let log = self.log.clone()?;
-        let free_bytes = log.free_bytes();
-        due_groups.retain(|(group, bytes)| {
-            let has_room = has_space_for_copy(*bytes, free_bytes, log.segment_bytes);
+        let wal_info = self.log.clone()?;
+        let free_bytes = wal_info.free_bytes();
+        due_groups.retain(|(group, record_bytes)| {
+            let has_room = has_space_for_copy(*record_bytes, free_bytes, wal_info.segment_bytes);
             if !has_room {
                 self.log_wal_pin_once(*group, REASON_NO_SPACE);
             }
@@ -157,16 +158,16 @@ impl Reclaimer {
         let reclaimer = self.clone();
         // A dedicated thread, because hung applications may occupy tokio's whole blocking pool.
         let (done_tx, done_rx) = oneshot::channel();
-        let copy = move || {
-            reclaimer.copy_all(&log, copy_guards, bytes_max);
+        let copy_job = move || {
+            reclaimer.copy_all(&wal_info, copy_guards, bytes_max);
             drop((reclaimer, done_tx));
         };
         match platform::simulated() {
-            Some(_) => drop(platform::spawn_blocking(copy)),
+            Some(_) => drop(platform::spawn_blocking(copy_job)),
             None => drop(
                 thread::Builder::new()
                     .name("reclaim".into())
-                    .spawn(copy)
+                    .spawn(copy_job)
                     .ok()?,
             ),
         }
@@ -175,7 +176,7 @@ impl Reclaimer {
 
     /// Reads the log once, at most `bytes_max` bytes per group, and copies each group. Blocks on the
     /// disk.
-    fn copy_all(&self, log: &WalInfo, copy_guards: Vec<CopyGuard>, bytes_max: usize) {
+    fn copy_all(&self, wal_info: &WalInfo, copy_guards: Vec<CopyGuard>, bytes_max: usize) {
         let to_unread_group = |copy_guard: &CopyGuard| {
             let last_lsn_if_unread =
                 |entry: &mut GroupEntry| entry.records.is_none().then_some(entry.last_lsn);
@@ -186,20 +187,20 @@ impl Reclaimer {
         };
         let unread_groups: BTreeMap<_, _> =
             copy_guards.iter().filter_map(to_unread_group).collect();
-        let (mut records_by_group, mut error) = (BTreeMap::new(), None);
+        let (mut records_by_group, mut read_error) = (BTreeMap::new(), None);
         if !unread_groups.is_empty() {
-            let DataDirectory { files, dir } = &log.directory;
+            let DataDirectory { files, dir } = &wal_info.directory;
             match read_short_groups(&**files, dir, &unread_groups, bytes_max) {
                 Ok(group_records) => records_by_group = group_records,
-                Err(reason) => error = Some(reason.to_string()),
+                Err(reason) => read_error = Some(reason.to_string()),
             }
         }
         for copy_guard in copy_guards {
             let group = copy_guard.group();
             let group_records = records_by_group.remove(&group).flatten();
-            let copy_result = match &error {
+            let copy_result = match &read_error {
                 Some(reason) if unread_groups.contains_key(&group) => Err(reason.clone()),
-                _ => self.copy_group(log, &copy_guard, group_records, bytes_max),
+                _ => self.copy_group(wal_info, &copy_guard, group_records, bytes_max),
             };
             // After shutdown the directory may be gone, which is not worth reporting.
             if let Err(reason) = copy_result
@@ -215,7 +216,7 @@ impl Reclaimer {
     /// `bytes_max` bytes. An error means that they will never be copied.
     fn copy_group(
         &self,
-        log: &WalInfo,
+        wal_info: &WalInfo,
         copy_guard: &CopyGuard,
         records_from_disk: Option<Vec<Recovered>>,
         bytes_max: usize,
@@ -234,7 +235,7 @@ impl Reclaimer {
             copy_guard.update_entry(|entry| entry.record_bytes_min = Some(bytes_max + 1));
             return Ok(());
         };
-        let removed_through = removed_through.max(self.read_removed_through(log, group)?);
+        let removed_through = removed_through.max(self.read_removed_through(wal_info, group)?);
         // The promises of a removed replica must not come back under new LSNs.
         records.retain(|record| record.lsn > removed_through);
         let record_bytes = records.iter().map(|record| record.bytes.len()).sum();
@@ -253,11 +254,11 @@ impl Reclaimer {
             disk.release(group, last_lsn.next());
             return Ok(());
         }
-        let free_bytes = log.free_bytes();
+        let free_bytes = wal_info.free_bytes();
         if !is_copy_due(record_bytes, disk.length(), free_bytes) {
             return Ok(());
         }
-        if !has_space_for_copy(record_bytes, free_bytes, log.segment_bytes) {
+        if !has_space_for_copy(record_bytes, free_bytes, wal_info.segment_bytes) {
             self.log_wal_pin_once(group, REASON_NO_SPACE);
             return Ok(());
         }
@@ -282,8 +283,8 @@ impl Reclaimer {
 
     /// The LSN of the last record of the group's removed replicas, according to its `founding`
     /// file.
-    fn read_removed_through(&self, log: &WalInfo, group: GroupId) -> Result<Lsn, String> {
-        let bootstrap_record = log
+    fn read_removed_through(&self, wal_info: &WalInfo, group: GroupId) -> Result<Lsn, String> {
+        let bootstrap_record = wal_info
             .directory
             .group_directory(group)
             .read_bootstrap_record(group, true);
@@ -293,9 +294,9 @@ impl Reclaimer {
 
     /// Logs once that the group keeps the WAL from being truncated.
     fn log_wal_pin_once(&self, group: GroupId, reason: &str) {
-        let mark_reported =
+        let replace_logged_flag =
             |entry: &mut GroupEntry| mem::replace(&mut entry.has_logged_wal_pin, true);
-        if !self.groups.update_entry(group, mark_reported) {
+        if !self.groups.update_entry(group, replace_logged_flag) {
             tracing::error!(
                 group = group.0,
                 "this group is not running here and keeps the log from being truncated, so the \
@@ -309,18 +310,18 @@ impl Reclaimer {
 const REASON_TOO_LARGE: &str = "its records are too large to be copied";
 const REASON_NO_SPACE: &str = "the disk has no room for a copy of its records";
 
-/// Whether to copy `bytes` of records now, given the log's size and the free disk space.
-fn is_copy_due(bytes: usize, log_bytes: Option<u64>, free_bytes: Option<u64>) -> bool {
-    let threshold = LOG_TO_COPY_RATIO.saturating_mul(bytes as u64);
+/// Whether to copy `record_bytes` of records now, given the log's size and the free disk space.
+fn is_copy_due(record_bytes: usize, log_bytes: Option<u64>, free_bytes: Option<u64>) -> bool {
+    let threshold = LOG_TO_COPY_RATIO.saturating_mul(record_bytes as u64);
     log_bytes.is_none_or(|log_bytes| log_bytes >= threshold)
         || free_bytes.is_some_and(|free_bytes| free_bytes < threshold)
 }
 
-/// Whether the log can take `bytes` without waiting. Large records may need a new segment, and if
+/// Whether the log can take `record_bytes` without waiting. Large records may need a new segment, and if
 /// there is no space for it, all groups block behind them.
-fn has_space_for_copy(bytes: usize, free_bytes: Option<u64>, segment_bytes: u64) -> bool {
-    bytes <= SMALL_COPY_BYTES
-        || free_bytes.is_none_or(|free_bytes| free_bytes >= segment_bytes + bytes as u64)
+fn has_space_for_copy(record_bytes: usize, free_bytes: Option<u64>, segment_bytes: u64) -> bool {
+    record_bytes <= SMALL_COPY_BYTES
+        || free_bytes.is_none_or(|free_bytes| free_bytes >= segment_bytes + record_bytes as u64)
 }
 
 /// Picks the groups for the next pass, and the most bytes to read for each. Groups whose records
@@ -328,7 +329,7 @@ fn has_space_for_copy(bytes: usize, free_bytes: Option<u64>, segment_bytes: u64)
 fn choose_groups_to_copy(due_groups: Vec<(GroupId, usize)>) -> (Vec<GroupId>, usize) {
     let (small_groups, large_groups): (Vec<_>, Vec<_>) = due_groups
         .into_iter()
-        .partition(|(_, bytes)| *bytes <= SMALL_COPY_BYTES);
+        .partition(|(_, record_bytes)| *record_bytes <= SMALL_COPY_BYTES);
     let (mut chosen_groups, groups_max, bytes_max) = match small_groups.is_empty() {
         true => (large_groups, LARGE_GROUPS_PER_PASS, COPY_BYTES_MAX),
         false => (small_groups, SMALL_GROUPS_PER_PASS, SMALL_COPY_BYTES),
@@ -371,7 +372,8 @@ mod tests {
 
     #[test]
     fn the_log_is_read_once_for_all_groups_with_short_records() {
-        let groups = |bytes: usize| (1..=200).map(move |group| (GroupId(group), bytes));
+        let groups =
+            |record_bytes: usize| (1..=200).map(move |group| (GroupId(group), record_bytes));
         let mixed_groups = groups(0)
             .chain([(GroupId(900), SMALL_COPY_BYTES + 1)])
             .collect();

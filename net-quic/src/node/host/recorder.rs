@@ -10,29 +10,33 @@ use tokio::time::timeout;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 struct PeerDiskRecorder {
-    registry: Arc<PeerDisks>,
+    peer_disk_registry: Arc<PeerDisks>,
     connected_disk: DiskLookup,
     file: BootstrapFile,
     /// The last attempt to write `file` failed.
     has_failed_write: bool,
 }
 
-/// Adds the disk of each peer that connects to `registry`, where it is enforced immediately, and to
+/// Adds the disk of each peer that connects to `peer_disk_registry`, where it is enforced immediately, and to
 /// `file`. An in-memory node has no file.
-pub(super) fn start(endpoint: &Endpoint, registry: Arc<PeerDisks>, file: Option<BootstrapFile>) {
+pub(super) fn start(
+    endpoint: &Endpoint,
+    peer_disk_registry: Arc<PeerDisks>,
+    file: Option<BootstrapFile>,
+) {
     let (mut peer_disks_rx, connected_disk) =
         (endpoint.peer_disks(), endpoint.weak_connected_disks());
     let Some(file) = file else {
         return endpoint.spawn(async move {
             while peer_disks_rx.changed().await.is_ok() {
                 let disks = peer_disks_rx.borrow_and_update().clone();
-                registry.record_disks(&disks, &connected_disk);
+                peer_disk_registry.record_disks(&disks, &connected_disk);
             }
         });
     };
     file.announce_disks_to(endpoint);
     let mut recorder = PeerDiskRecorder {
-        registry,
+        peer_disk_registry,
         connected_disk,
         file,
         has_failed_write: false,
@@ -44,7 +48,8 @@ pub(super) fn start(endpoint: &Endpoint, registry: Arc<PeerDisks>, file: Option<
             match timeout(RETRY_INTERVAL, peer_disks_rx.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return,
-                Err(_) if recorder.has_failed_write || recorder.registry.has_unsaved() => {}
+                Err(_)
+                    if recorder.has_failed_write || recorder.peer_disk_registry.has_unsaved() => {}
                 Err(_) => continue,
             }
             let (write_permits, disks) = (
@@ -72,7 +77,8 @@ pub(super) fn start(endpoint: &Endpoint, registry: Arc<PeerDisks>, file: Option<
 impl PeerDiskRecorder {
     /// Blocks on the disk.
     fn record_disks(&mut self, disks: &BTreeMap<NodeId, DiskId>) {
-        self.registry.record_disks(disks, &self.connected_disk);
+        self.peer_disk_registry
+            .record_disks(disks, &self.connected_disk);
         let result = self.file.add_disks(disks);
         if let (Err(error), false) = (&result, self.has_failed_write) {
             super::disks::warn_save_failed(error);

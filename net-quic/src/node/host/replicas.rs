@@ -145,7 +145,7 @@ impl Host {
         .await
     }
 
-    /// Like [`start_replica`](Self::start_replica), for any protocol and any service. `service`
+    /// Like [`start_replica`](Self::start_replica), for any protocol and any service. `make_service`
     /// builds the service from the protocol's options, the initial members, the node and its
     /// incarnation. For a state machine in a single group, use
     /// [`ClusterDir::start`](crate::ClusterDir::start).
@@ -159,17 +159,17 @@ impl Host {
     pub async fn start_service<A: Runnable>(
         &self,
         settings: ReplicaSettings<A>,
-        service: impl FnOnce(&A::Options, &Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
+        make_service: impl FnOnce(&A::Options, &Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
     ) -> Result<RunningNode<A>, StartError> {
         let data_dir = self.inner.directory.clone();
         let (plan, protocol_options) =
             ReplicaPlan::for_shared_host(self.id(), data_dir, settings).await?;
-        let service = custom_service(service);
+        let make_service = custom_service(make_service);
         self.start_planned(
             plan,
             protocol_options,
             Arc::default(),
-            service,
+            make_service,
             Wiring::connect_any_group,
         )
         .await
@@ -196,7 +196,7 @@ impl Host {
             .directory
             .as_ref()
             .map(|data_dir| data_dir.group_directory(group));
-        let limit_query = match (plan.joins(), context.tenancy) {
+        let limit_query = match (plan.has_joined(), context.tenancy) {
             (true, _) => Some(LimitQuery::Everyone),
             (false, Tenancy::Dedicated) => Some(LimitQuery::Senders),
             // A shared host may bootstrap thousands of groups at a time, and each would drop its
@@ -210,7 +210,7 @@ impl Host {
             machine,
             limits,
         );
-        let (service, watch, pending_limit) = service_creation.await?;
+        let (service, replica_watch, pending_limit) = service_creation.await?;
         let (announcer, service) = (
             pending_limit.announcer(),
             replica_service(service, directory),
@@ -223,9 +223,12 @@ impl Host {
             connect,
         );
         let node = node.await?;
-        pending_limit.resolve_and_persist(node.transfers.as_ref(), &watch);
-        announcer.start(&node.endpoint, group, &watch);
-        Ok(ReplicaNode { node, watch })
+        pending_limit.resolve_and_persist(node.transfers.as_ref(), &replica_watch);
+        announcer.start(&node.endpoint, group, &replica_watch);
+        Ok(ReplicaNode {
+            node,
+            watch: replica_watch,
+        })
     }
 
     /// Starts a replica. Every kind of node and service goes through this function.
@@ -241,8 +244,12 @@ impl Host {
         pending_start.storage.validate(
             &self.inner,
             &pending_start.plan,
-            &|expected, disk_state| {
-                founding::determine_initial_members::<A>(expected, &protocol_options, disk_state)
+            &|expected_bootstrap, disk_state| {
+                founding::determine_initial_members::<A>(
+                    expected_bootstrap,
+                    &protocol_options,
+                    disk_state,
+                )
             },
         )?;
         let context = &self.inner.node_context;
@@ -282,7 +289,7 @@ impl Host {
     /// Reserves the group and reads the replica's stored state.
     fn load(&self, plan: ReplicaPlan) -> BoxFuture<'_, Result<PendingStart, StartError>> {
         Box::pin(async move {
-            let (guard, records, last_lsn) = self.reserve(plan.group).await?;
+            let (transition_guard, records, last_lsn) = self.reserve(plan.group).await?;
             let host = Arc::clone(&self.inner);
             run_blocking(move || {
                 let storage = ReplicaStorage::read(&host, &plan, records, last_lsn);
@@ -292,7 +299,7 @@ impl Host {
                 Ok(PendingStart {
                     plan,
                     storage: storage?,
-                    transition_guard: guard,
+                    transition_guard,
                 })
             })
             .await
@@ -323,7 +330,8 @@ impl Host {
             session_limit.keep_if_used(storage.own_last_lsn());
             let group_disk = inner.disk.with(|disk| disk.group(group));
             let (disk, reports) = group_disk.ok_or(StartError::ShuttingDown { group })?;
-            if let Some(confirmations) = inner.confirmations.as_ref().filter(|_| !plan.joins()) {
+            if let Some(confirmations) = inner.confirmations.as_ref().filter(|_| !plan.has_joined())
+            {
                 let other_members = plan
                     .expected_bootstrap
                     .initial_members
@@ -391,8 +399,8 @@ impl Host {
         let membership = status_source.membership.clone();
         if let Some(identity) = &wiring.identity {
             identity.follow_membership(started_replica.rosters, membership.clone());
-            let registry = Arc::clone(&inner.peer_disks);
-            let initial_disk = Box::new(move |node| registry.initial_disk(group, node));
+            let peer_disks = Arc::clone(&inner.peer_disks);
+            let initial_disk = Box::new(move |node| peer_disks.initial_disk(group, node));
             endpoint.follow_other_group(group, membership, initial_disk);
         } else {
             endpoint.follow_membership(membership);

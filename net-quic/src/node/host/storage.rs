@@ -3,7 +3,7 @@
 use super::{Inner, ReplicaPlan, recorder};
 use crate::node::{
     StartError,
-    founding::{BootstrapFile, DiskState, InitialMembersOf},
+    founding::{BootstrapFile, DetermineMembersFn, DiskState},
     joins::JoinRecord,
     permanent,
 };
@@ -40,11 +40,11 @@ impl ReplicaStorage {
         last_lsn: Lsn,
     ) -> Result<Self, StartError> {
         let group = plan.group;
-        let check_not_removed = |removed_through| match removed_through > Lsn::ZERO && !plan.joins()
-        {
-            true => Err(StartError::Removed { group }),
-            false => Ok(removed_through),
-        };
+        let check_not_removed =
+            |removed_through| match removed_through > Lsn::ZERO && !plan.has_joined() {
+                true => Err(StartError::Removed { group }),
+                false => Ok(removed_through),
+            };
         let Some(data_dir) = &host.directory else {
             return Ok(Self {
                 last_lsn,
@@ -101,7 +101,7 @@ impl ReplicaStorage {
         &mut self,
         host: &Inner,
         plan: &ReplicaPlan,
-        determine_members: InitialMembersOf<'_>,
+        determine_members: DetermineMembersFn<'_>,
     ) -> Result<(), StartError> {
         let (context, durable_lsn) = (&host.node_context, self.own_last_lsn());
         let other_members = plan.expected_bootstrap.initial_members.others(context.node);
@@ -119,7 +119,7 @@ impl ReplicaStorage {
             boot: context.boot,
             durable_lsn,
             records: &self.records,
-            has_joined: plan.joins(),
+            has_joined: plan.has_joined(),
             peer_disks: other_disks,
         };
         self.updated_record = bootstrap_file.validate_start(
@@ -175,17 +175,17 @@ impl ReplicaStorage {
         {
             bootstrap_file.write(updated_record)?;
         }
-        let (context, registry) = (&host.node_context, &host.peer_disks);
+        let (context, peer_disks) = (&host.node_context, &host.peer_disks);
         let disks = std::mem::take(&mut self.initial_disks);
-        if registry.register_group(plan.group, disks, context.endpoint.weak_connected_disks()) {
-            registry.persist(Some(plan.group));
+        if peer_disks.register_group(plan.group, disks, context.endpoint.weak_connected_disks()) {
+            peer_disks.persist(Some(plan.group));
         }
         // A dedicated host has no `groups` directory. It adds its peers' disks to the file of its
         // only group, which nothing else writes from here on.
         if !context.tenancy.is_shared() {
             recorder::start(
                 &context.endpoint,
-                Arc::clone(registry),
+                Arc::clone(peer_disks),
                 self.bootstrap_file.take(),
             );
         }

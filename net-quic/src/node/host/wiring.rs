@@ -73,13 +73,13 @@ impl<M> Clone for GroupZeroInbox<M> {
 }
 
 impl<M: Wire + Send + 'static> Inbound<M> for GroupZeroInbox<M> {
-    async fn receive(&self, from: NodeId, message: M, bytes: usize) {
+    async fn receive(&self, from: NodeId, message: M, message_bytes: usize) {
         if self.tenancy.is_shared() {
             // Waiting would hold up the other groups, which share the stream.
-            self.inbox.offer(from, message, bytes);
+            self.inbox.offer(from, message, message_bytes);
         } else {
             // This fails only if the node has stopped, and then its endpoint is about to close.
-            let _ = self.inbox.receive(from, message, bytes).await;
+            let _ = self.inbox.receive(from, message, message_bytes).await;
         }
     }
 

@@ -54,14 +54,14 @@ enum MetricValue {
 }
 
 impl From<u64> for MetricValue {
-    fn from(number: u64) -> Self {
-        Self::Integer(number)
+    fn from(value: u64) -> Self {
+        Self::Integer(value)
     }
 }
 
 impl From<f64> for MetricValue {
-    fn from(number: f64) -> Self {
-        Self::Float(number)
+    fn from(value: f64) -> Self {
+        Self::Float(value)
     }
 }
 
@@ -92,12 +92,12 @@ impl MetricSet {
         (name, help): (&'static str, &'static str),
         samples: impl IntoIterator<Item = LabelledValue>,
     ) {
-        let group = self
+        let group_label = self
             .group
             .map(|GroupId(group)| ("group", group.to_string()));
-        let samples = samples.into_iter().map(|(mut labels, number)| {
-            labels.extend(group.clone());
-            (labels, number)
+        let samples = samples.into_iter().map(|(mut labels, value)| {
+            labels.extend(group_label.clone());
+            (labels, value)
         });
         let existing_index = self.metrics.iter().position(|metric| metric.name == name);
         let index = existing_index.unwrap_or_else(|| {
@@ -148,36 +148,39 @@ impl MetricSet {
 impl Metric {
     fn encode(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let mut metric = encoder.encode_descriptor(self.name, self.help, None, self.kind)?;
-        for (labels, number) in &self.samples {
+        for (labels, value) in &self.samples {
             if labels.is_empty() {
-                self.encode_value(&mut metric, number)?;
+                self.encode_value(&mut metric, value)?;
             } else {
-                self.encode_value(&mut metric.encode_family(labels)?, number)?;
+                self.encode_value(&mut metric.encode_family(labels)?, value)?;
             }
         }
         Ok(())
     }
 
-    fn encode_value(&self, metric: &mut MetricEncoder<'_>, number: &MetricValue) -> fmt::Result {
-        match (self.kind, number) {
-            (MetricType::Counter, MetricValue::Integer(number)) => {
-                metric.encode_counter::<NoLabelSet, _, u64>(number, None)
+    fn encode_value(&self, metric: &mut MetricEncoder<'_>, value: &MetricValue) -> fmt::Result {
+        match (self.kind, value) {
+            (MetricType::Counter, MetricValue::Integer(value)) => {
+                metric.encode_counter::<NoLabelSet, _, u64>(value, None)
             }
-            (MetricType::Counter, MetricValue::Float(number)) => {
-                metric.encode_counter::<NoLabelSet, _, u64>(number, None)
+            (MetricType::Counter, MetricValue::Float(value)) => {
+                metric.encode_counter::<NoLabelSet, _, u64>(value, None)
             }
-            (_, MetricValue::Integer(number)) => metric.encode_gauge(number),
-            (_, MetricValue::Float(number)) => metric.encode_gauge(number),
+            (_, MetricValue::Integer(value)) => metric.encode_gauge(value),
+            (_, MetricValue::Float(value)) => metric.encode_gauge(value),
         }
     }
 }
 
 fn labelled_value(
-    name: &'static str,
-    value: impl ToString,
-    number: impl Into<MetricValue>,
+    label_name: &'static str,
+    label_value: impl ToString,
+    sample_value: impl Into<MetricValue>,
 ) -> LabelledValue {
-    (vec![(name, value.to_string())], number.into())
+    (
+        vec![(label_name, label_value.to_string())],
+        sample_value.into(),
+    )
 }
 
 fn seconds(nanoseconds: u64) -> f64 {
@@ -193,8 +196,8 @@ impl Collector for NodeCollector {
         }
         metric_set.group = None;
         add_group_state_metrics(&mut metric_set, &self.0.groups);
-        if let Some(syncs) = self.0.sync_count {
-            metric_set.counter("disk_syncs", DISK_SYNCS_HELP, syncs);
+        if let Some(sync_count) = self.0.sync_count {
+            metric_set.counter("disk_syncs", DISK_SYNCS_HELP, sync_count);
         }
         if let Some(node_status) = &self.0.node_status {
             add_node_metrics(&mut metric_set, node_status, &self.0.replicas);
@@ -212,8 +215,12 @@ const DISK_SYNCS_HELP: &str = "Syncs of the log on disk";
 fn add_group_state_metrics(metric_set: &mut MetricSet, groups: &[HostedGroup]) {
     let per_group = |predicate: fn(&GroupState) -> bool| {
         let groups = groups.iter();
-        groups.map(move |hosted| {
-            labelled_value("group", hosted.group.0, u64::from(predicate(&hosted.state)))
+        groups.map(move |hosted_group| {
+            labelled_value(
+                "group",
+                hosted_group.group.0,
+                u64::from(predicate(&hosted_group.state)),
+            )
         })
     };
     metric_set.gauges(
@@ -281,21 +288,25 @@ fn add_replica_metrics(
 }
 
 /// Adds the node-wide metrics.
-fn add_node_metrics(metric_set: &mut MetricSet, node: &NodeWideStatus, replicas: &[Replica]) {
+fn add_node_metrics(
+    metric_set: &mut MetricSet,
+    node_status: &NodeWideStatus,
+    replicas: &[Replica],
+) {
     metric_set.gauge(
         "starts",
         "Starts of the node on this disk",
-        u64::from(node.boot.0),
+        u64::from(node_status.boot.0),
     );
-    let expires_at = platform::wall_clock() + node.certificate_validity;
+    let expires_at = platform::wall_clock() + node_status.certificate_validity;
     let expires_at = expires_at.duration_since(SystemTime::UNIX_EPOCH);
     metric_set.gauge(
         "certificate_expiry_timestamp_seconds",
         "When the node's certificate expires",
         expires_at.unwrap_or_default().as_secs(),
     );
-    add_peer_metrics(metric_set, node, replicas);
-    add_transport_metrics(metric_set, &node.stats);
+    add_peer_metrics(metric_set, node_status, replicas);
+    add_transport_metrics(metric_set, &node_status.stats);
 }
 
 fn add_log_metrics(metric_set: &mut MetricSet, view: &LogView, applied_index: u64) {
@@ -385,7 +396,11 @@ fn add_transaction_metrics(metric_set: &mut MetricSet, replica: &StatusSource) {
     );
 }
 
-fn add_peer_metrics(metric_set: &mut MetricSet, node: &NodeWideStatus, replicas: &[Replica]) {
+fn add_peer_metrics(
+    metric_set: &mut MetricSet,
+    node_status: &NodeWideStatus,
+    replicas: &[Replica],
+) {
     let mut known_peers = BTreeSet::new();
     // The configured node list still names initial members that all groups have removed. Use it
     // only if some service reports no membership.
@@ -400,24 +415,29 @@ fn add_peer_metrics(metric_set: &mut MetricSet, node: &NodeWideStatus, replicas:
         }
     }
     if !all_report_membership {
-        known_peers.extend(&node.maintained_peers);
+        known_peers.extend(&node_status.maintained_peers);
     }
-    known_peers.extend(&node.connected);
-    known_peers.remove(&node.node);
+    known_peers.extend(&node_status.connected_nodes);
+    known_peers.remove(&node_status.node);
     metric_set.gauges(
         (
             "peer_connected",
             "1 while the node is connected to the peer",
         ),
-        known_peers
-            .iter()
-            .map(|peer| labelled_value("peer", peer, u64::from(node.connected.contains(peer)))),
+        known_peers.iter().map(|peer| {
+            labelled_value(
+                "peer",
+                peer,
+                u64::from(node_status.connected_nodes.contains(peer)),
+            )
+        }),
     );
     metric_set.gauges(
         ("peer_round_trip_seconds", "Round-trip time to the peer"),
-        node.round_trips
+        node_status
+            .round_trips
             .iter()
-            .map(|(peer, time)| labelled_value("peer", peer, time.as_secs_f64())),
+            .map(|(peer, round_trip)| labelled_value("peer", peer, round_trip.as_secs_f64())),
     );
 }
 
@@ -532,26 +552,35 @@ fn add_snapshot_metrics(metric_set: &mut MetricSet, replica: &StatusSource) {
 /// Splits counters such as `sent_log_bytes` into direction and class labels. All other counters are
 /// exported as events.
 fn add_transport_metrics(metric_set: &mut MetricSet, stats: &Stats) {
-    let (mut messages, mut bytes, mut events) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    let (mut message_counts, mut byte_counts, mut event_counts) =
+        (BTreeMap::new(), BTreeMap::new(), Vec::new());
     for (name, count) in stats.all() {
         let stem_and_is_bytes = name
             .strip_suffix("_bytes")
             .map_or((name, false), |name| (name, true));
         match (stem_and_is_bytes.0.split_once('_'), stem_and_is_bytes.1) {
-            (Some(("sent" | "received", _)), true) => bytes.insert(stem_and_is_bytes.0, count),
-            (Some(("sent" | "received", _)), false) => messages.insert(stem_and_is_bytes.0, count),
+            (Some(("sent" | "received", _)), true) => {
+                byte_counts.insert(stem_and_is_bytes.0, count)
+            }
+            (Some(("sent" | "received", _)), false) => {
+                message_counts.insert(stem_and_is_bytes.0, count)
+            }
             _ => {
-                events.push(labelled_value("event", name, count));
+                event_counts.push(labelled_value("event", name, count));
                 None
             }
         };
     }
     for (name, help, counts) in [
-        ("transport_messages", "Messages to and from peers", messages),
+        (
+            "transport_messages",
+            "Messages to and from peers",
+            message_counts,
+        ),
         (
             "transport_bytes",
             "Bytes of messages to and from peers",
-            bytes,
+            byte_counts,
         ),
     ] {
         let counts = counts.into_iter().map(|(name, count)| {
@@ -567,6 +596,6 @@ fn add_transport_metrics(metric_set: &mut MetricSet, stats: &Stats) {
             "transport_events",
             "Connections, rejections and drops, by kind",
         ),
-        events,
+        event_counts,
     );
 }

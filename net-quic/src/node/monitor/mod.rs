@@ -70,7 +70,7 @@ type Replica = (Option<GroupId>, Arc<StatusSource>);
 pub(super) struct NodeWideStatus {
     node: NodeId,
     boot: Boot,
-    connected: Vec<NodeId>,
+    connected_nodes: Vec<NodeId>,
     certificate_validity: Duration,
     /// The nodes to which this node maintains a connection.
     maintained_peers: Vec<NodeId>,
@@ -84,7 +84,7 @@ impl From<&NodeContext> for NodeWideStatus {
         Self {
             node: context.node,
             boot: context.boot,
-            connected: endpoint.connected(),
+            connected_nodes: endpoint.connected(),
             certificate_validity: endpoint.certificate_expires(),
             maintained_peers: endpoint.weak_members()(),
             round_trips: endpoint.round_trips(),
@@ -95,11 +95,11 @@ impl From<&NodeContext> for NodeWideStatus {
 
 impl From<&StatusSource> for NodeWideStatus {
     fn from(replica: &StatusSource) -> Self {
-        let (connected, certificate_validity) = (replica.transport_status)();
+        let (connected_nodes, certificate_validity) = (replica.transport_status)();
         Self {
             node: replica.node,
             boot: replica.boot,
-            connected,
+            connected_nodes,
             certificate_validity,
             maintained_peers: (replica.maintained_peers)(),
             round_trips: (replica.round_trips)(),
@@ -137,7 +137,7 @@ impl Observation {
             return Err("no group runs".to_owned());
         }
         let (mut unready_count, mut group_count) = (0, 0);
-        let mut first_unready = None;
+        let mut first_unready_group = None;
         for (group, replica) in self
             .replicas
             .iter()
@@ -146,10 +146,10 @@ impl Observation {
             group_count += 1;
             if let Err(reason) = replica.check_ready() {
                 unready_count += 1;
-                first_unready.get_or_insert((group, reason));
+                first_unready_group.get_or_insert((group, reason));
             }
         }
-        match first_unready {
+        match first_unready_group {
             None if group_count == 0 => Err("its groups have removed this node".to_owned()),
             None => Ok(()),
             Some((None, reason)) => Err(reason),
@@ -340,11 +340,11 @@ mod tests {
                 assert_eq!(receive_result, Ok(()));
                 Observation::default()
             };
-            let response = tokio::spawn(async move {
+            let response_task = tokio::spawn(async move {
                 let request = Request::get(path).body(()).unwrap();
                 handle_request(&request, &observe, &RequestDurations::default()).status()
             });
-            assert!(response.await.is_ok());
+            assert!(response_task.await.is_ok());
         }
     }
 }

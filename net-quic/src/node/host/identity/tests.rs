@@ -182,8 +182,8 @@ fn a_disk_that_comes_back_after_its_successor_is_rejected() {
 #[test]
 fn each_disk_that_a_node_has_lost_is_warned_about_once() {
     let replica = node_1_replica(UNNAMED_DISK, DISK);
-    let warnings =
+    let should_warn_results =
         [DISK, DISK, OTHER_DISK, OTHER_DISK].map(|disk| replica.should_warn(NODE_3, disk));
-    assert_eq!(warnings, [true, false, true, false]);
+    assert_eq!(should_warn_results, [true, false, true, false]);
     assert!(replica.should_warn(NodeId(2), OTHER_DISK));
 }
