@@ -163,7 +163,7 @@ impl Cluster {
         cell: &str,
         values: &[(NodeId, &str)],
     ) -> Fallible<Vec<bool>> {
-        let insert = |(node_id, value): &(NodeId, &str)| {
+        let insert_operation = |(node_id, value): &(NodeId, &str)| {
             let operation = Operation::CompareAndSet {
                 key: cell.to_owned().into(),
                 expected: Version::ZERO,
@@ -171,7 +171,7 @@ impl Cluster {
             };
             (*node_id, operation)
         };
-        let operations: Vec<_> = values.iter().map(insert).collect();
+        let operations: Vec<_> = values.iter().map(insert_operation).collect();
         Ok(self
             .run_concurrently(&operations)?
             .iter()
@@ -226,9 +226,9 @@ fn is_written(outcome: &Outcome) -> bool {
 fn main() -> Fallible<()> {
     let mut cluster = Cluster::new()?;
     let [node_1, node_2, node_3] = [1, 2, 3].map(NodeId);
-    let names = [(node_1, "Ada"), (node_2, "Barbara"), (node_3, "Grace")];
-    let inserted_flags = cluster.insert_if_not_exists("users/admin/name", &names)?;
-    for ((node, name), is_inserted) in names.iter().zip(inserted_flags) {
+    let names_by_node = [(node_1, "Ada"), (node_2, "Barbara"), (node_3, "Grace")];
+    let inserted_flags = cluster.insert_if_not_exists("users/admin/name", &names_by_node)?;
+    for ((node, name), is_inserted) in names_by_node.iter().zip(inserted_flags) {
         let outcome = if is_inserted {
             "applied"
         } else {
@@ -260,13 +260,13 @@ mod tests {
     #[test]
     fn exactly_one_of_three_concurrent_inserts_succeeds_and_all_see_it() -> Fallible<()> {
         let mut cluster = Cluster::new()?;
-        let names = [
+        let names_by_node = [
             (NodeId(1), "Ada"),
             (NodeId(2), "Barbara"),
             (NodeId(3), "Grace"),
         ];
-        let inserted_flags = cluster.insert_if_not_exists("name", &names)?;
-        let winners: Vec<_> = names
+        let inserted_flags = cluster.insert_if_not_exists("name", &names_by_node)?;
+        let winners: Vec<_> = names_by_node
             .iter()
             .zip(inserted_flags)
             .filter(|(_, has_won)| *has_won)

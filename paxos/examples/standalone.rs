@@ -59,16 +59,18 @@ fn run(cluster: &mut Cluster, now: &mut Duration) -> Result<(), NodeError> {
 
 fn tick(cluster: &mut Cluster, now: &mut Duration) -> Result<(), NodeError> {
     *now += Duration::from_millis(10);
-    let mut network = Vec::new();
+    let mut sent_messages = Vec::new();
     for (id, (node, learned_value)) in cluster.iter_mut() {
-        node.step(*now, |to, bytes| network.push((*id, to, bytes.to_vec())))?;
+        node.step(*now, |to, bytes| {
+            sent_messages.push((*id, to, bytes.to_vec()))
+        })?;
         while let Some(event) = node.next_event() {
             if let Event::Chosen { value, .. } = event {
                 *learned_value = Some(value);
             }
         }
     }
-    for (from, to, bytes) in network {
+    for (from, to, bytes) in sent_messages {
         if let Some((node, _)) = cluster.get_mut(&to) {
             node.receive(from, bytes);
         }

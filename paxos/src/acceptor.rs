@@ -234,13 +234,13 @@ impl Slots {
             }
             return Ok(());
         };
-        let accepted = register.accepted.as_ref();
-        if accepted.is_some_and(|(version, acceptance)| {
+        let newest_acceptance = register.accepted.as_ref();
+        if newest_acceptance.is_some_and(|(version, acceptance)| {
             (*version, acceptance.ballot) == (instance.version, ballot) && acceptance.value != value
         }) {
             return Err("two values accepted under one ballot");
         }
-        if accepted.is_none_or(|(version, acceptance)| {
+        if newest_acceptance.is_none_or(|(version, acceptance)| {
             (*version, acceptance.ballot) <= (instance.version, ballot)
         }) {
             register.accepted = Some((instance.version, Acceptance { ballot, value }));
@@ -347,12 +347,12 @@ impl Paxos {
         let verdict = self.try_promise(slot, instance, ballot, effects);
         if verdict == (Verdict::Granted { changed: true }) {
             let version = instance.version;
-            let accepted = self.slots[slot].register.acceptance_for(version).cloned();
+            let acceptance = self.slots[slot].register.acceptance_for(version).cloned();
             let response = LocalResponse::Promise {
                 slot,
                 version,
                 ballot,
-                accepted,
+                accepted: acceptance,
             };
             self.unsynced_responses.push(effects.last(), response);
         }

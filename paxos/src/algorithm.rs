@@ -44,9 +44,10 @@ impl Algorithm for Paxos {
         let member_count = members.count() as u64;
         let mut options = Options::default();
         if rng(0..=2) == 0 {
-            let phase2 = rng(1..=member_count);
-            options.phase2 = usize::try_from(phase2).ok();
-            options.phase1 = usize::try_from(rng(member_count - phase2 + 1..=member_count)).ok();
+            let phase2_size = rng(1..=member_count);
+            options.phase2 = usize::try_from(phase2_size).ok();
+            options.phase1 =
+                usize::try_from(rng(member_count - phase2_size + 1..=member_count)).ok();
         }
         options.thrifty = rng(0..=3) == 0;
         options.backoff = match rng(0..=5) {
@@ -79,7 +80,7 @@ impl Algorithm for Paxos {
 
     fn needed(options: &Options, members: &Members) -> usize {
         let majority = consensus_core::majority(members.count());
-        let quorum_size = |quorum: Option<usize>| quorum.unwrap_or(majority);
+        let quorum_size = |configured_size: Option<usize>| configured_size.unwrap_or(majority);
         quorum_size(options.phase1).max(quorum_size(options.phase2))
     }
 

@@ -104,7 +104,7 @@ impl Backoff {
         }
     }
 
-    /// The range of the delay after `preemptions` consecutive preemptions, starting at 1.
+    /// The range of the delay after `preemption_count` consecutive preemptions, starting at 1.
     ///
     /// ```
     /// use core::time::Duration;
@@ -116,7 +116,8 @@ impl Backoff {
     /// assert_eq!(policy.wait(60), Duration::ZERO..=Duration::from_millis(64));
     /// ```
     #[must_use]
-    pub fn wait(&self, preemptions: u32) -> RangeInclusive<Duration> {
+    #[doc(alias = "delay_range")]
+    pub fn wait(&self, preemption_count: u32) -> RangeInclusive<Duration> {
         match *self {
             Self::None => Duration::ZERO..=Duration::ZERO,
             Self::Uniform { low, high } => low..=high.max(low),
@@ -126,7 +127,7 @@ impl Backoff {
                 } else {
                     base
                 };
-                let factor = 1u32.checked_shl(preemptions).unwrap_or(u32::MAX);
+                let factor = 1u32.checked_shl(preemption_count).unwrap_or(u32::MAX);
                 Duration::ZERO..=base.saturating_mul(factor).min(cap)
             }
         }

@@ -28,8 +28,8 @@ enum Property {
     PromiseMonotone,
     AcceptNeedsPromises,
     Succession,
-    ToldIsChosen,
-    Kept,
+    ReportedIsChosen,
+    DurableStateRecovered,
 }
 
 /// The durable history of one instance.
@@ -58,7 +58,7 @@ pub struct PaxosInvariants {
     registers: BTreeMap<Key, RegisterHistory>,
     /// The newest proposal number seen in each member's current incarnation, so that each proposal
     /// is recorded once. `None` until the member is observed at the start of an incarnation.
-    last_seen_numbers: Vec<Option<u64>>,
+    last_seen_proposal_numbers: Vec<Option<u64>>,
     /// The last incarnation of each member whose recovered state was checked.
     checked_boots: Vec<Boot>,
     check_counts: [u64; 8],
@@ -69,7 +69,7 @@ impl PaxosInvariants {
         &mut self,
         property: Property,
         condition: bool,
-        detail: impl FnOnce() -> String,
+        describe_violation: impl FnOnce() -> String,
     ) -> Result<(), Violation> {
         self.check_counts[property as usize] += 1;
         if condition {
@@ -77,7 +77,7 @@ impl PaxosInvariants {
         }
         Err(Violation {
             property: Self::PROPERTIES[property as usize],
-            detail: detail(),
+            detail: describe_violation(),
         })
     }
 
@@ -115,13 +115,13 @@ impl PaxosInvariants {
         ballot: Ballot,
         is_repeat: bool,
     ) -> Result<(), Violation> {
-        let Some(position) = self.quorums.members().position(node) else {
+        let Some(member_index) = self.quorums.members().position(node) else {
             return Ok(());
         };
         let promise_key = (instance.version, ballot);
-        let promised = &mut self.register_mut(&instance.key).promised[position];
-        let previous_promise = *promised;
-        *promised = previous_promise.max(promise_key);
+        let highest_promise = &mut self.register_mut(&instance.key).promised[member_index];
+        let previous_promise = *highest_promise;
+        *highest_promise = previous_promise.max(promise_key);
         self.check(Property::PromiseMonotone, is_repeat || promise_key >= previous_promise, || {
             format!(
                 "acceptor {node} took {instance} at ballot {ballot} after promising {} of version {}",
@@ -158,10 +158,10 @@ impl PaxosInvariants {
         value: &Bytes,
     ) -> Result<(), Violation> {
         let quorums = self.quorums.clone();
-        let all_members_observed = self.last_seen_numbers.iter().all(Option::is_some);
+        let all_members_observed = self.last_seen_proposal_numbers.iter().all(Option::is_some);
         let register = self.register_mut(&instance.key);
-        if let Some(position) = quorums.members().position(node) {
-            let newest_acceptance = &mut register.accepted[position];
+        if let Some(member_index) = quorums.members().position(node) {
+            let newest_acceptance = &mut register.accepted[member_index];
             *newest_acceptance = (*newest_acceptance).max((instance.version, ballot));
         }
         let history = register.versions.entry(instance.version).or_default();
@@ -242,25 +242,27 @@ impl PaxosInvariants {
 
     /// Checks that a restarted acceptor's promises and acceptances are at least as high as any that
     /// it ever persisted, including those whose records were released or rewritten.
-    fn check_recovered(&mut self, position: usize, state: &Paxos) -> Result<(), Violation> {
-        let last_checked_boot = core::mem::replace(&mut self.checked_boots[position], state.boot);
+    fn check_recovered(&mut self, member_index: usize, state: &Paxos) -> Result<(), Violation> {
+        let last_checked_boot =
+            core::mem::replace(&mut self.checked_boots[member_index], state.boot);
         if last_checked_boot == state.boot {
             return Ok(());
         }
         let is_lost = |(key, durable_history): &(&Key, &RegisterHistory)| {
             let recovered_register = state.slots.get(key).map(|slot| &slot.register);
-            let promised = recovered_register.map(|recovered_register| {
+            let recovered_promise = recovered_register.map(|recovered_register| {
                 (recovered_register.version, recovered_register.promised)
             });
-            let accepted = recovered_register
+            let recovered_acceptance = recovered_register
                 .and_then(|recovered_register| recovered_register.accepted.as_ref());
-            let accepted = accepted.map(|(version, newest)| (*version, newest.ballot));
-            promised.unwrap_or_default() < durable_history.promised[position]
-                || accepted.unwrap_or_default() < durable_history.accepted[position]
+            let recovered_acceptance =
+                recovered_acceptance.map(|(version, acceptance)| (*version, acceptance.ballot));
+            recovered_promise.unwrap_or_default() < durable_history.promised[member_index]
+                || recovered_acceptance.unwrap_or_default() < durable_history.accepted[member_index]
         };
         let lost_key = self.registers.iter().find(is_lost);
         let lost_key = lost_key.map(|(key, _)| key.clone());
-        self.check(Property::Kept, lost_key.is_none(), || {
+        self.check(Property::DurableStateRecovered, lost_key.is_none(), || {
             let node = state.config.node();
             format!("acceptor {node} starts without its durable state of key {lost_key:?}")
         })
@@ -275,9 +277,10 @@ impl PaxosInvariants {
         let chosen = self
             .history(instance)
             .and_then(|history| history.chosen.as_ref());
-        let is_valid = chosen.is_some_and(|(_, chosen)| value.is_none_or(|value| chosen == value));
+        let is_valid =
+            chosen.is_some_and(|(_, chosen_value)| value.is_none_or(|value| chosen_value == value));
         let chosen_text = (!is_valid).then(|| format!("{chosen:?}"));
-        self.check(Property::ToldIsChosen, is_valid, || {
+        self.check(Property::ReportedIsChosen, is_valid, || {
             let chosen_text = chosen_text.unwrap_or_default();
             format!("node {node}: {instance} is said to be {value:?}, disks hold {chosen_text}")
         })
@@ -300,7 +303,7 @@ impl Invariants<Paxos> for PaxosInvariants {
         Self {
             quorums: config.quorums().clone(),
             registers: BTreeMap::new(),
-            last_seen_numbers: vec![None; config.quorums().members().count()],
+            last_seen_proposal_numbers: vec![None; config.quorums().members().count()],
             checked_boots: vec![Boot::default(); config.quorums().members().count()],
             check_counts: [0; 8],
         }
@@ -377,23 +380,23 @@ impl Invariants<Paxos> for PaxosInvariants {
     }
 
     fn stepped(&mut self, node: NodeId, state: &Paxos) -> Result<(), Violation> {
-        let Some(position) = self.quorums.members().position(node) else {
+        let Some(member_index) = self.quorums.members().position(node) else {
             return Ok(());
         };
-        self.check_recovered(position, state)?;
-        let last_number = state.last_number;
-        let last_seen_number = match self.last_seen_numbers[position] {
+        self.check_recovered(member_index, state)?;
+        let last_operation_number = state.last_operation_number;
+        let last_seen_number = match self.last_seen_proposal_numbers[member_index] {
             // This incarnation has not started any proposal or read yet.
-            _ if last_number == 0 => {
-                self.last_seen_numbers[position] = Some(0);
+            _ if last_operation_number == 0 => {
+                self.last_seen_proposal_numbers[member_index] = Some(0);
                 return Ok(());
             }
             None => return Ok(()),
-            Some(last_seen_number) if last_seen_number >= last_number => return Ok(()),
+            Some(last_seen_number) if last_seen_number >= last_operation_number => return Ok(()),
             Some(last_seen_number) => last_seen_number,
         };
-        self.last_seen_numbers[position] = Some(last_number);
-        for slot in (last_seen_number + 1..=last_number)
+        self.last_seen_proposal_numbers[member_index] = Some(last_operation_number);
+        for slot in (last_seen_number + 1..=last_operation_number)
             .filter_map(|number| state.proposal_slots.get(&number))
         {
             let key = &state.slots[*slot].key;

@@ -41,10 +41,8 @@ impl Paxos {
         source: LearnSource,
         effects: &mut Effects<Self>,
     ) {
-        let already_learned = self.slots[slot].learned.as_ref();
-        if already_learned
-            .is_some_and(|already_learned| already_learned.version >= instance.version)
-        {
+        let learned_value = self.slots[slot].learned.as_ref();
+        if learned_value.is_some_and(|learned_value| learned_value.version >= instance.version) {
             return;
         }
         let acceptance = self.share_or_copy_value(slot, instance.version, acceptance);
@@ -80,19 +78,20 @@ impl Paxos {
         version: Version,
         acceptance: Acceptance,
     ) -> Acceptance {
-        let accepted = self.slots[slot]
-            .register
-            .acceptance_for(version)
-            .filter(|accepted| {
-                // Usually both are the same buffer, which has left the cache during the sync.
-                core::ptr::eq(&accepted.value[..], &acceptance.value[..])
-                    || accepted.value == acceptance.value
-            });
+        let local_acceptance =
+            self.slots[slot]
+                .register
+                .acceptance_for(version)
+                .filter(|local_acceptance| {
+                    // Usually both are the same buffer, which has left the cache during the sync.
+                    core::ptr::eq(&local_acceptance.value[..], &acceptance.value[..])
+                        || local_acceptance.value == acceptance.value
+                });
         let copy_acceptance = || Acceptance {
             value: kept(&acceptance.value),
             ..acceptance
         };
-        accepted.cloned().unwrap_or_else(copy_acceptance)
+        local_acceptance.cloned().unwrap_or_else(copy_acceptance)
     }
 
     pub(crate) fn on_chosen(
@@ -108,8 +107,8 @@ impl Paxos {
         }
         let slot = self.slots.find_or_create(&instance.key);
         let accepted_value = || {
-            let accepted = self.slots[slot].register.acceptance_for(instance.version)?;
-            (accepted.ballot == ballot).then(|| accepted.value.clone())
+            let local_acceptance = self.slots[slot].register.acceptance_for(instance.version)?;
+            (local_acceptance.ballot == ballot).then(|| local_acceptance.value.clone())
         };
         // If the message omits the value, only an acceptance of that exact ballot identifies it.
         let Some(value) = value.or_else(accepted_value) else {

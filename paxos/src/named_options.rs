@@ -37,9 +37,10 @@ pub(crate) fn all() -> Vec<PaxosOption> {
             matches!(options.backoff, Backoff::Exponential { .. })
         }),
         PaxosOption::time("backoff_max", |options, value| match &mut options.backoff {
-            Backoff::Uniform { high: max, .. } | Backoff::Exponential { cap: max, .. } => {
-                *max = value
+            Backoff::Uniform {
+                high: delay_max, ..
             }
+            | Backoff::Exponential { cap: delay_max, .. } => *delay_max = value,
             Backoff::None => {}
         })
         .requiring("a back-off", |options| options.backoff != Backoff::None),

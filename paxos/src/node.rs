@@ -7,7 +7,7 @@ use crate::{
     reclaim::ReclaimCursor,
     slots::{SlotId, Slots},
     status::{Counters, Status},
-    sticky::{PROBE_NUMBER, StickyNegotiation},
+    sticky::{PROBE_READ_NUMBER, StickyNegotiation},
 };
 use alloc::{collections::VecDeque, vec::Vec};
 use consensus_core::{
@@ -37,7 +37,7 @@ pub struct Paxos {
     pub(crate) reclaim_cursor: Option<ReclaimCursor>,
     pub(crate) reads: HashedMap<u64, Read>,
     /// The numbers of the pending reads of each key.
-    pub(crate) reads_by_key: HashedMap<Key, Vec<u64>>,
+    pub(crate) read_numbers_by_key: HashedMap<Key, Vec<u64>>,
     /// Maps the number of each pending proposal, which its timers carry, to its slot.
     pub(crate) proposal_slots: HashedMap<u64, SlotId>,
     /// The proposal or read that each pending request waits for.
@@ -48,10 +48,10 @@ pub struct Paxos {
     /// failed to respond to a request. A thrifty proposer prefers the other peers.
     pub(crate) silent_peers: SortedSet<NodeId>,
     /// The last proposal or read number allocated in this incarnation.
-    pub(crate) last_number: u64,
+    pub(crate) last_operation_number: u64,
     pub(crate) sticky_negotiation: StickyNegotiation,
     /// The numbers of the proposals that start in round 0 at the end of this batch.
-    pub(crate) round_zero_claims: VecDeque<u64>,
+    pub(crate) round_zero_proposal_numbers: VecDeque<u64>,
     #[cfg(feature = "faults")]
     pub(crate) sticky_bug: Option<crate::StickyBug>,
     pub(crate) counters: Counters,
@@ -72,6 +72,7 @@ pub enum Timer {
     /// A proposal's backoff has elapsed.
     Retry(u64),
     /// The responses to a read are overdue, or the value that it found is still undecided.
+    #[doc(alias = "ReadTimeout")]
     Ask(u64),
 }
 
@@ -113,13 +114,13 @@ impl Protocol for Paxos {
             reclaim_cursor: None,
             proposal_slots: HashedMap::new(),
             reads: HashedMap::new(),
-            reads_by_key: HashedMap::new(),
+            read_numbers_by_key: HashedMap::new(),
             pending_requests: HashedMap::new(),
             unsynced_responses: Unsynced::new(last_lsn),
             silent_peers: SortedSet::new(),
-            last_number: 0,
+            last_operation_number: 0,
             sticky_negotiation: StickyNegotiation::default(),
-            round_zero_claims: VecDeque::new(),
+            round_zero_proposal_numbers: VecDeque::new(),
             #[cfg(feature = "faults")]
             sticky_bug: None,
             counters: Counters::default(),
@@ -142,7 +143,7 @@ impl Protocol for Paxos {
                 self.on_local_response(response, effects);
             },
             Input::Unreachable(node) => self.on_unreachable(node, effects),
-            Input::Reclaim(before) => self.on_reclaim(before, effects),
+            Input::Reclaim(before_lsn) => self.on_reclaim(before_lsn, effects),
         }
     }
 
@@ -208,10 +209,10 @@ impl Paxos {
                     self.on_superseded(slot, instance.version, by, effects);
                 }
             }
-            Message::Query { read, .. } if read.number == PROBE_NUMBER && self.is_sticky() => {
+            Message::Query { read, .. } if read.number == PROBE_READ_NUMBER && self.is_sticky() => {
                 self.on_probe(from, read, effects);
             }
-            Message::Report { read, .. } if read.number == PROBE_NUMBER => {
+            Message::Report { read, .. } if read.number == PROBE_READ_NUMBER => {
                 self.on_probe_response(from, read);
             }
             Message::Query { key, read } => self.on_query(from, key, read, effects),
@@ -247,12 +248,12 @@ impl Paxos {
 
     /// Selects the peers to contact for a quorum of `quorum_size` nodes, including this one: all peers,
     /// or just enough in thrifty mode. Responsive peers rank before silent ones, then members of
-    /// `preferred` before the rest. Ties start at the next higher ID, which spreads the load of
+    /// `preferred_peers` before the rest. Ties start at the next higher ID, which spreads the load of
     /// different proposers evenly.
     pub(crate) fn select_peers(
         &self,
         quorum_size: usize,
-        preferred: Tally,
+        preferred_peers: Tally,
     ) -> impl Iterator<Item = NodeId> {
         let (own_id, members) = (self.config.node(), self.config.quorums().members());
         let is_thrifty = self.config.options().thrifty;
@@ -264,7 +265,7 @@ impl Paxos {
             let is_silent = is_thrifty && self.silent_peers.contains(node);
             (
                 is_silent,
-                !preferred.has(members, *node),
+                !preferred_peers.has(members, *node),
                 *node < own_id,
                 *node,
             )
@@ -285,22 +286,22 @@ impl Paxos {
             .collect()
     }
 
-    /// In thrifty mode, marks the peers that are in `contacted` but not in `responded` as silent.
+    /// In thrifty mode, marks the peers that are in `contacted_peers` but not in `responders` as silent.
     /// Called when a request has timed out or is cancelled.
-    pub(crate) fn mark_silent_peers(&mut self, contacted: Tally, responded: Tally) {
+    pub(crate) fn mark_silent_peers(&mut self, contacted_peers: Tally, responders: Tally) {
         if self.config.options().thrifty {
             let members = self.config.quorums().members();
-            let silent_peers = contacted
+            let silent_peers = contacted_peers
                 .iter(members)
-                .filter(|node| !responded.has(members, *node));
+                .filter(|node| !responders.has(members, *node));
             self.silent_peers.extend(silent_peers);
         }
     }
 
     /// Allocates the number of a new proposal or read.
-    pub(crate) fn allocate_number(&mut self) -> u64 {
-        self.last_number += 1;
-        self.last_number
+    pub(crate) fn allocate_operation_number(&mut self) -> u64 {
+        self.last_operation_number += 1;
+        self.last_operation_number
     }
 
     /// Whether the limit on proposals and reads in flight is reached.
@@ -308,26 +309,26 @@ impl Paxos {
         self.proposal_slots.len() + self.reads.len() >= self.config.options().running_max
     }
 
-    /// Sets the retransmission timer for a request that has been resent `retransmissions` times. `value_bytes` is
+    /// Sets the retransmission timer for a request that has been resent `retransmission_count` times. `value_bytes` is
     /// the size of the value in the request or its responses.
     pub(crate) fn set_retransmit_timer(
         &self,
         timer: Timer,
         value_bytes: usize,
-        retransmissions: u32,
+        retransmission_count: u32,
         effects: &mut Effects<Self>,
     ) {
         let options = self.config.options();
         // In thrifty mode, the first attempt reaches only a minimal quorum and the retry goes to
         // all peers, so do not delay that retry.
-        let is_first_thrifty_attempt = options.thrifty && retransmissions == 0;
+        let is_first_thrifty_attempt = options.thrifty && retransmission_count == 0;
         let timeout = match value_bytes > LARGE_VALUE_BYTES && !is_first_thrifty_attempt {
             true => {
                 // The first copy may still be in transit. Allow 1 ms per KiB, as on an 8 Mbit/s
                 // link.
                 let transit_time = Duration::from_millis((value_bytes >> 10) as u64);
                 let timeout = options.resend.saturating_add(transit_time);
-                timeout.saturating_mul(1 << retransmissions.min(3))
+                timeout.saturating_mul(1 << retransmission_count.min(3))
             }
             false => options.resend,
         };

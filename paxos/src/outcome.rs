@@ -16,7 +16,7 @@ use consensus_core::{
 
 impl Paxos {
     /// Handles a rejection from an acceptor that has promised a higher ballot. [`GiveUp`]
-    /// determines whether the current ballot is abandoned. The next ballot must exceed `promised`
+    /// determines whether the current ballot is abandoned. The next ballot must exceed `promised_ballot`
     /// to succeed.
     pub(crate) fn on_reject(
         &mut self,
@@ -24,7 +24,7 @@ impl Paxos {
         slot: SlotId,
         version: Version,
         ballot: Ballot,
-        promised: Ballot,
+        promised_ballot: Ballot,
         effects: &mut Effects<Self>,
     ) {
         let quorums = self.config.quorums();
@@ -32,7 +32,7 @@ impl Paxos {
         let Some(proposal) = self.slots[slot].current_proposal(version, ballot) else {
             return; // The rejection is for an older ballot.
         };
-        proposal.highest_seen_ballot = proposal.highest_seen_ballot.max(promised);
+        proposal.highest_seen_ballot = proposal.highest_seen_ballot.max(promised_ballot);
         proposal.rejected_by.add(quorums.members(), from);
         let quorum_size = match proposal.phase {
             Phase::Preparing { .. } => quorums.phase1_size(),
@@ -52,35 +52,35 @@ impl Paxos {
         };
         self.counters.preempted += 1;
         proposal.phase = Phase::Waiting;
-        proposal.preemptions = proposal.preemptions.saturating_add(1);
-        let (number, rival_ballot, preemptions) = (
+        proposal.preemption_count = proposal.preemption_count.saturating_add(1);
+        let (proposal_number, rival_ballot, preemption_count) = (
             proposal.number,
             proposal.highest_seen_ballot,
-            proposal.preemptions,
+            proposal.preemption_count,
         );
         if self.is_out_of_attempts(slot) {
             self.end_as_undecided(slot, effects);
             return;
         }
-        effects.cancel_timer(Timer::Resend(number));
+        effects.cancel_timer(Timer::Resend(proposal_number));
         effects.set_timer(
-            Timer::Retry(number),
-            self.retry_delay(rival_ballot, preemptions),
+            Timer::Retry(proposal_number),
+            self.retry_delay(rival_ballot, preemption_count),
         );
     }
 
     fn is_out_of_attempts(&self, slot: SlotId) -> bool {
         let attempts_max = self.config.options().attempts;
-        let attempts = self
+        let attempt_count = self
             .slots
             .proposal(slot)
-            .map_or(0, |proposal| proposal.attempts);
-        attempts_max.is_some_and(|attempts_max| attempts >= attempts_max)
+            .map_or(0, |proposal| proposal.attempt_count);
+        attempts_max.is_some_and(|attempts_max| attempt_count >= attempts_max)
     }
 
     /// Starts the next ballot once the backoff has elapsed.
-    pub(crate) fn on_retry(&mut self, number: u64, effects: &mut Effects<Self>) {
-        let Some(&slot) = self.proposal_slots.get(&number) else {
+    pub(crate) fn on_retry(&mut self, proposal_number: u64, effects: &mut Effects<Self>) {
+        let Some(&slot) = self.proposal_slots.get(&proposal_number) else {
             return;
         };
         if self
@@ -95,8 +95,8 @@ impl Paxos {
     /// Handles overdue responses by resending the request to all peers that have not responded. If
     /// any acceptor has rejected the ballot, abandons it instead, because the remaining acceptors
     /// may be down.
-    pub(crate) fn on_resend(&mut self, number: u64, effects: &mut Effects<Self>) {
-        let Some(&slot) = self.proposal_slots.get(&number) else {
+    pub(crate) fn on_resend(&mut self, proposal_number: u64, effects: &mut Effects<Self>) {
+        let Some(&slot) = self.proposal_slots.get(&proposal_number) else {
             return;
         };
         if self.is_out_of_attempts(slot) {
@@ -118,10 +118,10 @@ impl Paxos {
             // A peer has withdrawn its consent, and may be dropping the request.
             return self.start_phase1(slot, effects);
         }
-        proposal.attempts = proposal.attempts.saturating_add(1);
-        proposal.retransmissions.0 = proposal.retransmissions.0.saturating_add(1);
-        let (contacted, responded) = (proposal.contacted, proposal.responded());
-        self.mark_silent_peers(contacted, responded);
+        proposal.attempt_count = proposal.attempt_count.saturating_add(1);
+        proposal.retransmission_count.0 = proposal.retransmission_count.0.saturating_add(1);
+        let (contacted_peers, responders) = (proposal.contacted_peers, proposal.responders());
+        self.mark_silent_peers(contacted_peers, responders);
         self.resend_to(slot, |_| true, effects);
         self.arm_resend_timer(slot, effects);
     }
@@ -158,12 +158,12 @@ impl Paxos {
             return;
         }
         let members = self.config.quorums().members().clone();
-        for slot in self.proposals_where(|proposal| proposal.contacted.has(&members, node)) {
-            let contacted = self
+        for slot in self.proposals_where(|proposal| proposal.contacted_peers.has(&members, node)) {
+            let contacted_peers = self
                 .slots
                 .proposal(slot)
-                .map_or(Tally::EMPTY, |proposal| proposal.contacted);
-            self.resend_to(slot, |other| !contacted.has(&members, other), effects);
+                .map_or(Tally::EMPTY, |proposal| proposal.contacted_peers);
+            self.resend_to(slot, |other| !contacted_peers.has(&members, other), effects);
         }
     }
 
@@ -185,7 +185,7 @@ impl Paxos {
             version: proposal.version,
         };
         let ballot = proposal.ballot;
-        let (responded, message) = match &proposal.phase {
+        let (responders, message) = match &proposal.phase {
             Phase::Preparing { promised, .. } => (*promised, Message::Prepare { instance, ballot }),
             Phase::Accepting { value, .. } => {
                 let value = value.clone();
@@ -199,8 +199,8 @@ impl Paxos {
             Phase::Waiting => return,
         };
         for node in members.others(self.config.node()) {
-            if !responded.has(members, node) && is_recipient(node) {
-                proposal.contacted.add(members, node);
+            if !responders.has(members, node) && is_recipient(node) {
+                proposal.contacted_peers.add(members, node);
                 effects.send_early(node, message.clone(), OWN_BALLOT_AUTHORITY);
             }
         }
@@ -344,9 +344,10 @@ impl Paxos {
                     .retain(|(waiter_token, _)| *waiter_token != token);
                 // Suspect the acceptors that have not responded, even though the retransmission
                 // timer has not fired: the client's timeout may be shorter than this node's.
-                let (contacted, responded) = (proposal.contacted, proposal.responded());
+                let (contacted_peers, responders) =
+                    (proposal.contacted_peers, proposal.responders());
                 let has_no_waiters = proposal.waiters.is_empty();
-                self.mark_silent_peers(contacted, responded);
+                self.mark_silent_peers(contacted_peers, responders);
                 if has_no_waiters && !self.has_reads_awaiting_repair(&self.slots[slot].key) {
                     self.remove_proposal(slot, effects);
                 }

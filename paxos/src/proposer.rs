@@ -85,24 +85,24 @@ pub(crate) struct Proposal {
     /// The acceptors that have accepted this ballot.
     pub(crate) accepted_by: Tally,
     /// The acceptors that were sent this phase's request.
-    pub(crate) contacted: Tally,
+    pub(crate) contacted_peers: Tally,
     /// The acceptors that have rejected this ballot.
     pub(crate) rejected_by: Tally,
     /// Number of rounds started plus retransmissions.
-    pub(crate) attempts: u32,
+    pub(crate) attempt_count: u32,
     /// Number of ballots abandoned.
-    pub(crate) preemptions: u32,
+    pub(crate) preemption_count: u32,
     /// Number of retransmissions in this phase. Affects only the next timeout.
-    pub(crate) retransmissions: IgnoredInEq<u32>,
+    pub(crate) retransmission_count: IgnoredInEq<u32>,
 }
 
 impl Proposal {
     /// The acceptors that have granted this phase's request.
-    pub(crate) fn responded(&self) -> Tally {
+    pub(crate) fn responders(&self) -> Tally {
         match &self.phase {
             Phase::Preparing { promised, .. } => *promised,
             Phase::Accepting { .. } => self.accepted_by,
-            Phase::Waiting => self.contacted,
+            Phase::Waiting => self.contacted_peers,
         }
     }
 }
@@ -233,10 +233,10 @@ impl Paxos {
         token: Option<Token>,
         effects: &mut Effects<Self>,
     ) {
-        let number = self.allocate_number();
-        self.proposal_slots.insert(number, slot);
+        let proposal_number = self.allocate_operation_number();
+        self.proposal_slots.insert(proposal_number, slot);
         let proposal = Proposal {
-            number,
+            number: proposal_number,
             version,
             value,
             is_repair: token.is_none(),
@@ -246,18 +246,18 @@ impl Paxos {
             highest_seen_ballot: self.slots[slot].register.promised_for(version),
             phase: Phase::Waiting,
             accepted_by: Tally::EMPTY,
-            contacted: Tally::EMPTY,
+            contacted_peers: Tally::EMPTY,
             rejected_by: Tally::EMPTY,
-            attempts: 0,
-            preemptions: 0,
-            retransmissions: IgnoredInEq(0),
+            attempt_count: 0,
+            preemption_count: 0,
+            retransmission_count: IgnoredInEq(0),
         };
         // Replacing a proposal would leave its requests without a response.
         let replaced_proposal = self.slots[slot].proposal.replace(Box::new(proposal));
         assert!(replaced_proposal.is_none(), "one proposal per key");
         self.probe_peers(effects);
         if self.claim_round_zero(slot, version) && token.is_some() {
-            self.round_zero_claims.push_back(number);
+            self.round_zero_proposal_numbers.push_back(proposal_number);
         } else {
             self.take_turn(slot, effects);
         }
@@ -273,7 +273,7 @@ impl Paxos {
         // The first ballot must exceed the local promise, and thereby every ballot that an earlier
         // proposal of this incarnation has used.
         let should_outrank =
-            proposal.preemptions == 0 || self.config.options().ballots == Ballots::Outrank;
+            proposal.preemption_count == 0 || self.config.options().ballots == Ballots::Outrank;
         proposal.highest_seen_ballot = proposal
             .highest_seen_ballot
             .max(slot_state.register.promised_for(version));
@@ -287,8 +287,8 @@ impl Paxos {
             return;
         };
         proposal.ballot = ballot;
-        proposal.attempts += 1;
-        proposal.retransmissions.0 = 0;
+        proposal.attempt_count += 1;
+        proposal.retransmission_count.0 = 0;
         proposal.rejected_by = Tally::EMPTY;
         proposal.phase = Phase::Preparing {
             promised: Tally::EMPTY,
@@ -310,11 +310,11 @@ impl Paxos {
     }
 
     /// Sends this phase's request to all peers or, in thrifty mode, to a minimal quorum that
-    /// prefers the members of `preferred`.
+    /// prefers the members of `preferred_peers`.
     fn send_phase_request(
         &mut self,
         slot: SlotId,
-        preferred: Tally,
+        preferred_peers: Tally,
         message: &Message,
         effects: &mut Effects<Self>,
     ) {
@@ -326,13 +326,13 @@ impl Paxos {
             Phase::Preparing { .. } => quorums.phase1_size(),
             Phase::Accepting { .. } | Phase::Waiting => quorums.phase2_size(),
         };
-        let mut contacted = Tally::EMPTY;
-        for node in self.select_peers(quorum_size, preferred) {
-            contacted.add(quorums.members(), node);
+        let mut contacted_peers = Tally::EMPTY;
+        for node in self.select_peers(quorum_size, preferred_peers) {
+            contacted_peers.add(quorums.members(), node);
             effects.send_early(node, message.clone(), OWN_BALLOT_AUTHORITY);
         }
         if let Some(proposal) = self.slots.proposal_mut(slot) {
-            proposal.contacted = contacted;
+            proposal.contacted_peers = contacted_peers;
         }
     }
 
@@ -348,7 +348,7 @@ impl Paxos {
             Phase::Preparing { .. } | Phase::Waiting => 0,
         };
         let timer = Timer::Resend(proposal.number);
-        self.set_retransmit_timer(timer, value_bytes, proposal.retransmissions.0, effects);
+        self.set_retransmit_timer(timer, value_bytes, proposal.retransmission_count.0, effects);
     }
 
     pub(crate) fn on_promise(
@@ -392,8 +392,8 @@ impl Paxos {
             *highest_acceptance = accepted;
         }
         if quorums.is_phase1(*promised) {
-            let (promised, highest_acceptance) = (*promised, highest_acceptance.take());
-            self.start_phase2(slot, promised, highest_acceptance, effects);
+            let (promised_by, highest_acceptance) = (*promised, highest_acceptance.take());
+            self.start_phase2(slot, promised_by, highest_acceptance, effects);
         }
     }
 
@@ -402,7 +402,7 @@ impl Paxos {
     pub(crate) fn start_phase2(
         &mut self,
         slot: SlotId,
-        promised: Tally,
+        promised_by: Tally,
         highest_acceptance: Option<Acceptance>,
         effects: &mut Effects<Self>,
     ) {
@@ -416,8 +416,8 @@ impl Paxos {
             "one value per ballot"
         );
         let is_unconstrained = highest_acceptance.is_none();
-        let value =
-            highest_acceptance.map_or_else(|| proposal.value.clone(), |accepted| accepted.value);
+        let value = highest_acceptance
+            .map_or_else(|| proposal.value.clone(), |acceptance| acceptance.value);
         proposal.was_offered |= is_unconstrained || value == proposal.value;
         // A value is chosen by a quorum at a single ballot, so discard the acceptances of earlier
         // ballots.
@@ -428,7 +428,7 @@ impl Paxos {
             value: value.clone(),
             is_unconstrained,
         };
-        proposal.retransmissions.0 = 0;
+        proposal.retransmission_count.0 = 0;
         let (version, ballot) = (proposal.version, proposal.ballot);
         let instance = self.slots[slot].instance(version);
         let verdict = self.accept_local(slot, &instance, ballot, &value, effects);
@@ -438,7 +438,7 @@ impl Paxos {
                 ballot,
                 value,
             };
-            self.send_phase_request(slot, promised, &message, effects);
+            self.send_phase_request(slot, promised_by, &message, effects);
             self.arm_resend_timer(slot, effects);
         }
         self.on_local_verdict(slot, version, ballot, verdict, effects);
@@ -521,9 +521,9 @@ impl Paxos {
             return;
         };
         let (ballot, members) = (proposal.ballot, self.config.quorums().members());
-        let is_undisturbed = is_uncontended(ballot) && proposal.rejected_by == Tally::EMPTY;
-        let value_holders = if is_undisturbed {
-            proposal.contacted
+        let has_no_competitor = is_uncontended(ballot) && proposal.rejected_by == Tally::EMPTY;
+        let value_holders = if has_no_competitor {
+            proposal.contacted_peers
         } else {
             proposal.accepted_by
         };

@@ -67,14 +67,14 @@ pub(crate) struct Read {
     id: ReadId,
     /// A version known to have been chosen before this round began.
     chosen_floor: Version,
-    contacted: Tally,
-    responded: Tally,
+    contacted_peers: Tally,
+    responders: Tally,
     reports: Vec<(NodeId, Report)>,
-    attempts: u32,
+    attempt_count: u32,
     /// The value found may not be chosen, and the read is waiting for its proposer to finish.
-    awaiting_proposer: bool,
+    is_awaiting_proposer: bool,
     /// A local proposal is completing the value found.
-    repairing: bool,
+    is_repairing: bool,
 }
 
 /// The conclusion from the reports received so far.
@@ -95,11 +95,11 @@ enum ReadDecision {
 
 impl Read {
     fn newest_accepted_version(&self) -> Version {
-        let accepted = self
+        let acceptances = self
             .reports
             .iter()
             .filter_map(|(_, report)| report.accepted.as_ref());
-        accepted
+        acceptances
             .map(|(version, _)| *version)
             .max()
             .unwrap_or_default()
@@ -121,61 +121,73 @@ impl Paxos {
             effects.emit(Event::Rejected { token, reason });
             return;
         }
-        let number = self.allocate_number();
+        let read_number = self.allocate_operation_number();
         self.pending_requests
-            .insert(token, PendingOperation::Read(number));
-        self.reads_by_key.get_or_default(key.clone()).push(number);
+            .insert(token, PendingOperation::Read(read_number));
+        self.read_numbers_by_key
+            .get_or_default(key.clone())
+            .push(read_number);
         let read = Read {
             key,
             token,
             id: ReadId {
                 boot: self.boot,
-                number,
+                number: read_number,
                 round: 0,
             },
             chosen_floor: Version::ZERO,
-            contacted: Tally::EMPTY,
-            responded: Tally::EMPTY,
+            contacted_peers: Tally::EMPTY,
+            responders: Tally::EMPTY,
             reports: Vec::new(),
-            attempts: 0,
-            awaiting_proposer: false,
-            repairing: false,
+            attempt_count: 0,
+            is_awaiting_proposer: false,
+            is_repairing: false,
         };
-        self.reads.insert(number, read);
-        self.start_read_round(number, Version::ZERO, effects);
+        self.reads.insert(read_number, read);
+        self.start_read_round(read_number, Version::ZERO, effects);
     }
 
-    /// Starts a new round. Version `floor` is known to be chosen.
-    fn start_read_round(&mut self, number: u64, floor: Version, effects: &mut Effects<Self>) {
-        let Some(read) = self.reads.get_mut(&number) else {
+    /// Starts a new round. Version `chosen_floor` is known to be chosen.
+    fn start_read_round(
+        &mut self,
+        read_number: u64,
+        chosen_floor: Version,
+        effects: &mut Effects<Self>,
+    ) {
+        let Some(read) = self.reads.get_mut(&read_number) else {
             return;
         };
         read.id.round += 1;
-        read.chosen_floor = read.chosen_floor.max(floor);
-        read.responded = Tally::EMPTY;
+        read.chosen_floor = read.chosen_floor.max(chosen_floor);
+        read.responders = Tally::EMPTY;
         read.reports.clear();
-        read.attempts = read.attempts.saturating_add(1);
-        (read.awaiting_proposer, read.repairing) = (false, false);
-        let (id, key) = (read.id, read.key.clone());
+        read.attempt_count = read.attempt_count.saturating_add(1);
+        (read.is_awaiting_proposer, read.is_repairing) = (false, false);
+        let (read_id, key) = (read.id, read.key.clone());
         let own_id = self.config.node();
-        let mut contacted = Tally::EMPTY;
+        let mut contacted_peers = Tally::EMPTY;
         for node in self.select_peers(self.config.quorums().phase1_size(), Tally::EMPTY) {
-            contacted.add(self.config.quorums().members(), node);
-            let (key, read) = (key.clone(), id);
+            contacted_peers.add(self.config.quorums().members(), node);
+            let (key, read) = (key.clone(), read_id);
             effects.send_early(node, Message::Query { key, read }, OWN_BALLOT_AUTHORITY);
         }
-        if let Some(read) = self.reads.get_mut(&number) {
-            read.contacted = contacted;
+        if let Some(read) = self.reads.get_mut(&read_number) {
+            read.contacted_peers = contacted_peers;
         }
         let report = self.local_report(&key);
         // Estimate the size of the peers' reports from the local one.
-        self.set_retransmit_timer(Timer::Ask(number), report.value_len(), 0, effects);
+        self.set_retransmit_timer(Timer::Ask(read_number), report.value_len(), 0, effects);
         if effects.last() > effects.durable() {
             // The local report may include state that is not yet durable, so count it later.
-            self.unsynced_responses
-                .push(effects.last(), LocalResponse::Report { read: id, report });
+            self.unsynced_responses.push(
+                effects.last(),
+                LocalResponse::Report {
+                    read: read_id,
+                    report,
+                },
+            );
         } else {
-            self.on_report(own_id, id, report, effects);
+            self.on_report(own_id, read_id, report, effects);
         }
     }
 
@@ -186,11 +198,11 @@ impl Paxos {
         let register = slot.map(|slot| &slot.register);
         let accepted = register.and_then(|register| register.accepted.clone());
         let version = register.map_or(Version::ZERO, |register| register.version);
-        let newest_accepted = accepted
+        let newest_accepted_version = accepted
             .as_ref()
             .map_or(Version::ZERO, |(accepted_version, _)| *accepted_version);
         match slot.and_then(|slot| slot.learned.as_ref()) {
-            Some(learned) if learned.version >= newest_accepted => Report {
+            Some(learned) if learned.version >= newest_accepted_version => Report {
                 version: version.max(learned.version),
                 accepted: Some((learned.version, learned.acceptance.clone())),
                 chosen: true,
@@ -207,7 +219,7 @@ impl Paxos {
         &mut self,
         from: NodeId,
         key: Key,
-        read: ReadId,
+        read_id: ReadId,
         effects: &mut Effects<Self>,
     ) {
         let Report {
@@ -217,7 +229,7 @@ impl Paxos {
         } = self.local_report(&key);
         let message = Message::Report {
             key,
-            read,
+            read: read_id,
             version,
             accepted,
             chosen,
@@ -228,7 +240,7 @@ impl Paxos {
     pub(crate) fn on_report(
         &mut self,
         from: NodeId,
-        id: ReadId,
+        read_id: ReadId,
         report: Report,
         effects: &mut Effects<Self>,
     ) {
@@ -244,31 +256,36 @@ impl Paxos {
             return;
         }
         let members = self.config.quorums().members();
-        let Some(read) = self.reads.get_mut(&id.number).filter(|read| read.id == id) else {
+        let Some(read) = self
+            .reads
+            .get_mut(&read_id.number)
+            .filter(|read| read.id == read_id)
+        else {
             return; // The report is for an older round or incarnation, or a finished read.
         };
-        if read.responded.add(members, from) {
+        if read.responders.add(members, from) {
             read.reports.push((from, report));
-            self.advance_read(id.number, effects);
+            self.advance_read(read_id.number, effects);
         }
     }
 
     /// Applies the rules in the module documentation to the reports received so far.
     fn decide_read(&self, read: &Read) -> ReadDecision {
         let quorums = self.config.quorums();
-        if !quorums.is_phase1(read.responded) {
+        if !quorums.is_phase1(read.responders) {
             return ReadDecision::Wait;
         }
-        let newest_accepted = read.newest_accepted_version();
+        let newest_accepted_version = read.newest_accepted_version();
         let learned_version = self.learned(&read.key).map(|learned| learned.version);
-        if learned_version.is_some_and(|learned_version| learned_version >= newest_accepted) {
+        if learned_version.is_some_and(|learned_version| learned_version >= newest_accepted_version)
+        {
             return ReadDecision::AlreadyLearned;
         }
-        if newest_accepted == Version::ZERO {
+        if newest_accepted_version == Version::ZERO {
             return ReadDecision::NothingChosen;
         }
         let highest_acceptance = read
-            .acceptances(newest_accepted)
+            .acceptances(newest_accepted_version)
             .map(|(acceptance, _)| acceptance)
             .max();
         let highest_acceptance =
@@ -276,23 +293,23 @@ impl Paxos {
         // Rule 2: a phase 2 quorum reports one ballot, or an acceptor knows the outcome.
         let is_chosen = |candidate: &Acceptance| {
             let same_ballot_acceptances = read
-                .acceptances(newest_accepted)
+                .acceptances(newest_accepted_version)
                 .filter(|(other, _)| other.ballot == candidate.ballot);
             same_ballot_acceptances.count() >= quorums.phase2_size()
         };
         let chosen_acceptance = read
-            .acceptances(newest_accepted)
+            .acceptances(newest_accepted_version)
             .find(|(candidate, is_learned)| *is_learned || is_chosen(candidate));
         if let Some((acceptance, _)) = chosen_acceptance {
-            return ReadDecision::Chosen(newest_accepted, acceptance.clone());
+            return ReadDecision::Chosen(newest_accepted_version, acceptance.clone());
         }
         // Rule 3: the floor was chosen before every report, so the highest ballot has its value.
-        if newest_accepted == read.chosen_floor || planted!(self.config, ReadUnchosen) {
-            return ReadDecision::Chosen(newest_accepted, highest_acceptance.clone());
+        if newest_accepted_version == read.chosen_floor || planted!(self.config, ReadUnchosen) {
+            return ReadDecision::Chosen(newest_accepted_version, highest_acceptance.clone());
         }
         let highest_started_version = read.reports.iter().map(|(_, report)| report.version).max();
         let highest_started_version = highest_started_version.unwrap_or_default();
-        if highest_started_version > newest_accepted {
+        if highest_started_version > newest_accepted_version {
             let floor = highest_started_version.previous();
             // If the floor does not advance, a version was started before its predecessor was
             // chosen: an application violated succession. Retry on the timer, not immediately.
@@ -302,23 +319,23 @@ impl Paxos {
                 ReadDecision::Wait
             };
         }
-        ReadDecision::MaybeChosen(newest_accepted, highest_acceptance.value.clone())
+        ReadDecision::MaybeChosen(newest_accepted_version, highest_acceptance.value.clone())
     }
 
     /// Advances a read according to its current reports.
-    fn advance_read(&mut self, number: u64, effects: &mut Effects<Self>) {
-        let Some(read) = self.reads.get(&number) else {
+    fn advance_read(&mut self, read_number: u64, effects: &mut Effects<Self>) {
+        let Some(read) = self.reads.get(&read_number) else {
             return;
         };
         match self.decide_read(read) {
             ReadDecision::Wait => {}
             ReadDecision::NothingChosen => {
-                self.complete_read(number, Version::ZERO, Bytes::new(), effects)
+                self.complete_read(read_number, Version::ZERO, Bytes::new(), effects)
             }
             ReadDecision::AlreadyLearned => {
                 let learned = self.learned(&read.key).expect("this node knows it");
                 let (version, value) = (learned.version, learned.acceptance.value.clone());
-                self.complete_read(number, version, value, effects);
+                self.complete_read(read_number, version, value, effects);
             }
             ReadDecision::Chosen(version, acceptance) => {
                 let key = read.key.clone();
@@ -328,14 +345,17 @@ impl Paxos {
                 let slot = self.slots.find_or_create(&instance.key);
                 self.learn(slot, &instance, acceptance, LearnSource::Read, effects);
             }
-            ReadDecision::NewRound { floor } => self.start_read_round(number, floor, effects),
+            ReadDecision::NewRound { floor } => self.start_read_round(read_number, floor, effects),
             ReadDecision::MaybeChosen(..) => {
-                let read = self.reads.get_mut(&number).expect("it is under review");
-                if !read.awaiting_proposer && !read.repairing {
-                    read.awaiting_proposer = true;
+                let read = self
+                    .reads
+                    .get_mut(&read_number)
+                    .expect("it is under review");
+                if !read.is_awaiting_proposer && !read.is_repairing {
+                    read.is_awaiting_proposer = true;
                     let repair_delay = self.config.options().repair;
                     effects.set_timer(
-                        Timer::Ask(number),
+                        Timer::Ask(read_number),
                         repair_delay..=repair_delay.saturating_mul(2),
                     );
                 }
@@ -345,18 +365,18 @@ impl Paxos {
 
     /// Re-evaluates the reads of `key` after the learner has changed.
     pub(crate) fn advance_reads(&mut self, key: &Key, effects: &mut Effects<Self>) {
-        for number in self.pending_reads_of(key).to_vec() {
-            self.advance_read(number, effects);
+        for read_number in self.pending_read_numbers(key).to_vec() {
+            self.advance_read(read_number, effects);
         }
     }
 
     /// Handles a read's timer: responses are overdue, or the proposer of the value found has not
     /// finished in time.
-    pub(crate) fn on_read_timeout(&mut self, number: u64, effects: &mut Effects<Self>) {
-        let Some(read) = self.reads.get(&number) else {
+    pub(crate) fn on_read_timeout(&mut self, read_number: u64, effects: &mut Effects<Self>) {
+        let Some(read) = self.reads.get(&read_number) else {
             return;
         };
-        if read.repairing {
+        if read.is_repairing {
             return; // The proposal has timers of its own.
         }
         if let ReadDecision::MaybeChosen(version, value) = self.decide_read(read) {
@@ -366,35 +386,40 @@ impl Paxos {
                 .proposal(slot)
                 .is_some_and(|proposal| proposal.version != version)
             {
-                self.start_read_round(number, Version::ZERO, effects);
+                self.start_read_round(read_number, Version::ZERO, effects);
                 return;
             }
-            let read = self.reads.get_mut(&number).expect("it was there");
-            read.repairing = true;
+            let read = self.reads.get_mut(&read_number).expect("it was there");
+            read.is_repairing = true;
             self.start_repair(slot, version, value, effects);
             return;
         }
         let attempts_max = self.config.options().attempts;
-        if attempts_max.is_some_and(|attempts_max| read.attempts >= attempts_max) {
-            self.give_up_read(number, effects);
+        if attempts_max.is_some_and(|attempts_max| read.attempt_count >= attempts_max) {
+            self.give_up_read(read_number, effects);
             return;
         }
         let members = self.config.quorums().members();
-        let read = self.reads.get_mut(&number).expect("it was there");
-        read.attempts = read.attempts.saturating_add(1);
-        let (key, id) = (read.key.clone(), read.id);
-        let (contacted, responded) = (read.contacted, read.responded);
-        let retransmissions = read.attempts.saturating_sub(1);
+        let read = self.reads.get_mut(&read_number).expect("it was there");
+        read.attempt_count = read.attempt_count.saturating_add(1);
+        let (key, read_id) = (read.key.clone(), read.id);
+        let (contacted_peers, responders) = (read.contacted_peers, read.responders);
+        let retransmission_count = read.attempt_count.saturating_sub(1);
         for node in members.others(self.config.node()) {
-            if !responded.has(members, node) {
-                read.contacted.add(members, node);
-                let (key, read) = (key.clone(), id);
+            if !responders.has(members, node) {
+                read.contacted_peers.add(members, node);
+                let (key, read) = (key.clone(), read_id);
                 effects.send_early(node, Message::Query { key, read }, OWN_BALLOT_AUTHORITY);
             }
         }
-        self.mark_silent_peers(contacted, responded);
+        self.mark_silent_peers(contacted_peers, responders);
         let value_bytes = self.local_report(&key).value_len();
-        self.set_retransmit_timer(Timer::Ask(number), value_bytes, retransmissions, effects);
+        self.set_retransmit_timer(
+            Timer::Ask(read_number),
+            value_bytes,
+            retransmission_count,
+            effects,
+        );
     }
 
     /// Restarts the reads whose repair was superseded by version `newer_version`. The version
@@ -405,41 +430,44 @@ impl Paxos {
         newer_version: Version,
         effects: &mut Effects<Self>,
     ) {
-        for number in self.reads_awaiting_repair(key) {
-            self.start_read_round(number, newer_version.previous(), effects);
+        for read_number in self.reads_awaiting_repair(key) {
+            self.start_read_round(read_number, newer_version.previous(), effects);
         }
     }
 
     /// Fails the reads whose repair has run out of attempts or ballots.
     pub(crate) fn give_up_reads(&mut self, key: &Key, effects: &mut Effects<Self>) {
-        for number in self.reads_awaiting_repair(key) {
-            self.give_up_read(number, effects);
+        for read_number in self.reads_awaiting_repair(key) {
+            self.give_up_read(read_number, effects);
         }
     }
 
     /// Clears the waiting state of the reads whose repair has ended, so that their reports are
     /// evaluated again.
     pub(crate) fn clear_repair_waits(&mut self, key: &Key) {
-        for number in self.reads_awaiting_repair(key) {
-            if let Some(read) = self.reads.get_mut(&number) {
-                (read.repairing, read.awaiting_proposer) = (false, false);
+        for read_number in self.reads_awaiting_repair(key) {
+            if let Some(read) = self.reads.get_mut(&read_number) {
+                (read.is_repairing, read.is_awaiting_proposer) = (false, false);
             }
         }
     }
 
-    fn pending_reads_of(&self, key: &Key) -> &[u64] {
+    fn pending_read_numbers(&self, key: &Key) -> &[u64] {
         // Every write calls this, so do not hash the key while there are no reads.
-        match self.reads_by_key.is_empty() {
+        match self.read_numbers_by_key.is_empty() {
             true => &[],
-            false => self.reads_by_key.get(key).map_or(&[], Vec::as_slice),
+            false => self.read_numbers_by_key.get(key).map_or(&[], Vec::as_slice),
         }
     }
 
     fn reads_awaiting_repair(&self, key: &Key) -> Vec<u64> {
-        let read_numbers = self.pending_reads_of(key).iter();
-        let is_repairing =
-            |number: &&u64| self.reads.get(number).is_some_and(|read| read.repairing);
-        read_numbers.filter(is_repairing).copied().collect()
+        let read_numbers = self.pending_read_numbers(key).iter();
+        let awaits_repair = |read_number: &&u64| {
+            self.reads
+                .get(read_number)
+                .is_some_and(|read| read.is_repairing)
+        };
+        read_numbers.filter(awaits_repair).copied().collect()
     }
 
     /// Whether a read waits for the proposal of `key`.
@@ -447,20 +475,20 @@ impl Paxos {
         !self.reads_awaiting_repair(key).is_empty()
     }
 
-    fn give_up_read(&mut self, number: u64, effects: &mut Effects<Self>) {
-        if let Some(read) = self.remove_read(number, effects) {
+    fn give_up_read(&mut self, read_number: u64, effects: &mut Effects<Self>) {
+        if let Some(read) = self.remove_read(read_number, effects) {
             effects.emit(Event::Undecided { token: read.token });
         }
     }
 
     fn complete_read(
         &mut self,
-        number: u64,
+        read_number: u64,
         version: Version,
         value: Bytes,
         effects: &mut Effects<Self>,
     ) {
-        if let Some(Read { key, token, .. }) = self.remove_read(number, effects) {
+        if let Some(Read { key, token, .. }) = self.remove_read(read_number, effects) {
             let event = Event::Newest {
                 token,
                 key,
@@ -471,11 +499,11 @@ impl Paxos {
         }
     }
 
-    pub(crate) fn cancel_read(&mut self, number: u64, effects: &mut Effects<Self>) {
-        let Some(read) = self.remove_read(number, effects) else {
+    pub(crate) fn cancel_read(&mut self, read_number: u64, effects: &mut Effects<Self>) {
+        let Some(read) = self.remove_read(read_number, effects) else {
             return;
         };
-        self.mark_silent_peers(read.contacted, read.responded);
+        self.mark_silent_peers(read.contacted_peers, read.responders);
         if let Some(slot) = self.slots.find(&read.key)
             && self
                 .slots
@@ -487,16 +515,16 @@ impl Paxos {
         }
     }
 
-    fn remove_read(&mut self, number: u64, effects: &mut Effects<Self>) -> Option<Read> {
-        let read = self.reads.remove(&number)?;
+    fn remove_read(&mut self, read_number: u64, effects: &mut Effects<Self>) -> Option<Read> {
+        let read = self.reads.remove(&read_number)?;
         self.pending_requests.remove(&read.token);
-        if let Some(read_numbers) = self.reads_by_key.get_mut(&read.key) {
-            read_numbers.retain(|other_number| *other_number != number);
+        if let Some(read_numbers) = self.read_numbers_by_key.get_mut(&read.key) {
+            read_numbers.retain(|other_number| *other_number != read_number);
             if read_numbers.is_empty() {
-                self.reads_by_key.remove(&read.key);
+                self.read_numbers_by_key.remove(&read.key);
             }
         }
-        effects.cancel_timer(Timer::Ask(number));
+        effects.cancel_timer(Timer::Ask(read_number));
         Some(read)
     }
 }

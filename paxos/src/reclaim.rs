@@ -30,7 +30,7 @@ const MAX_CALL_BYTES: usize = 4 << 20;
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct ReclaimCursor {
     /// The number of slots visited.
-    visited: usize,
+    visited_slot_count: usize,
     /// The pass rewrites the registers that depend on records below this LSN.
     before_lsn: Lsn,
     /// Bytes that must be rewritten to keep up with new records.
@@ -40,8 +40,8 @@ pub(crate) struct ReclaimCursor {
 impl ReclaimCursor {
     /// Accounts for a new record of `key`.
     pub(crate) fn on_record_logged(&mut self, key: &Key, value: &[u8]) {
-        let bytes = RECORD_OVERHEAD_BYTES + key.len() + value.len();
-        *self.debt_bytes = self.debt_bytes.saturating_add(2 * bytes);
+        let record_bytes = RECORD_OVERHEAD_BYTES + key.len() + value.len();
+        *self.debt_bytes = self.debt_bytes.saturating_add(2 * record_bytes);
     }
 }
 
@@ -67,10 +67,10 @@ impl Paxos {
     ) -> Option<Lsn> {
         let (first_slot, before_lsn, debt_bytes) = match self.reclaim_cursor.take() {
             Some(ReclaimCursor {
-                visited,
+                visited_slot_count,
                 before_lsn,
                 debt_bytes,
-            }) => (visited, before_lsn, *debt_bytes),
+            }) => (visited_slot_count, before_lsn, *debt_bytes),
             None => (0, before_lsn, 0),
         };
         let due_bytes = debt_bytes
@@ -95,12 +95,12 @@ impl Paxos {
                 || visited_in_call >= min_rewrites.saturating_mul(16))
                 && work_bytes >= due_bytes
             {
-                let (visited, debt_bytes) = (
+                let (visited_slot_count, debt_bytes) = (
                     slot_index + 1,
                     IgnoredInEq(debt_bytes.saturating_sub(work_bytes)),
                 );
                 self.reclaim_cursor = Some(ReclaimCursor {
-                    visited,
+                    visited_slot_count,
                     before_lsn,
                     debt_bytes,
                 });

@@ -20,7 +20,7 @@ impl RegisterRecovery for Paxos {
     fn recovery_quorum(member_count: usize, settings: &BTreeMap<String, String>) -> Option<usize> {
         match settings.get("phase1")?.as_str() {
             "majority" => Some(majority(member_count)),
-            size => size.parse().ok(),
+            quorum_size => quorum_size.parse().ok(),
         }
     }
 
@@ -92,9 +92,9 @@ mod tests {
             ]),
             recover_node(&[accepted_record("c", 4, 7, "new")]),
         ];
-        let expected = [("a", 2), ("b", 1), ("c", 4)]
+        let expected_records = [("a", 2), ("b", 1), ("c", 4)]
             .map(|(key, version)| accepted_record(key, version, 1, "new"));
-        assert_eq!(Paxos::merge(&nodes), Ok(expected.into()));
+        assert_eq!(Paxos::merge(&nodes), Ok(expected_records.into()));
     }
 
     #[test]

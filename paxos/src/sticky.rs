@@ -30,7 +30,7 @@ use consensus_core::{
 use core::mem;
 
 /// The read number of the negotiation.
-pub(crate) const PROBE_NUMBER: u64 = 0;
+pub(crate) const PROBE_READ_NUMBER: u64 = 0;
 const PROBE_ROUND: u64 = 0;
 const CONSENT_ROUND: u64 = 1;
 /// The largest number of proposals between two probes of a peer that has not consented.
@@ -144,15 +144,15 @@ impl Paxos {
     /// Starts the proposals that claimed round 0 in this batch. Waiting for the end of the batch
     /// costs no time, and a proposal that has ended or has been preempted by then offers no value.
     pub(crate) fn start_round_zero(&mut self, effects: &mut Effects<Self>) {
-        while let Some(number) = self.round_zero_claims.pop_front() {
-            let Some(&slot) = self.proposal_slots.get(&number) else {
+        while let Some(proposal_number) = self.round_zero_proposal_numbers.pop_front() {
+            let Some(&slot) = self.proposal_slots.get(&proposal_number) else {
                 continue;
             };
             let slot_state = &mut self.slots[slot];
             let Some(proposal) = slot_state
                 .proposal
                 .as_mut()
-                .filter(|proposal| proposal.attempts == 0)
+                .filter(|proposal| proposal.attempt_count == 0)
             else {
                 continue;
             };
@@ -162,7 +162,7 @@ impl Paxos {
                 proposal.highest_seen_ballot = slot_state.register.promised_for(proposal.version);
                 self.take_turn(slot, effects);
             } else {
-                proposal.attempts = 1;
+                proposal.attempt_count = 1;
                 self.counters.rounds += 1;
                 self.start_phase2(slot, Tally::EMPTY, None, effects);
             }
@@ -180,26 +180,30 @@ impl Paxos {
         if !proposal_count.is_power_of_two() && !proposal_count.is_multiple_of(PROBE_INTERVAL_MAX) {
             return;
         }
-        let read = ReadId {
+        let read_id = ReadId {
             boot: self.boot,
-            number: PROBE_NUMBER,
+            number: PROBE_READ_NUMBER,
             round: PROBE_ROUND,
         };
         for node in self.config.quorums().members().others(self.config.node()) {
             if !self.sticky_negotiation.confirmed_peers.contains(&node) {
                 let key = Key::new();
-                effects.send_early(node, Message::Query { key, read }, OWN_BALLOT_AUTHORITY);
+                effects.send_early(
+                    node,
+                    Message::Query { key, read: read_id },
+                    OWN_BALLOT_AUTHORITY,
+                );
             }
         }
     }
 
-    pub(crate) fn on_probe(&mut self, from: NodeId, read: ReadId, effects: &mut Effects<Self>) {
+    pub(crate) fn on_probe(&mut self, from: NodeId, read_id: ReadId, effects: &mut Effects<Self>) {
         self.sticky_negotiation.record_consent(from, true);
         let consent = Message::Report {
             key: Key::new(),
             read: ReadId {
                 round: CONSENT_ROUND,
-                ..read
+                ..read_id
             },
             version: Version::ZERO,
             accepted: None,
@@ -208,10 +212,10 @@ impl Paxos {
         effects.send(from, consent);
     }
 
-    pub(crate) fn on_probe_response(&mut self, from: NodeId, read: ReadId) {
-        if read.boot == self.boot {
+    pub(crate) fn on_probe_response(&mut self, from: NodeId, read_id: ReadId) {
+        if read_id.boot == self.boot {
             self.sticky_negotiation
-                .record_consent(from, read.round == CONSENT_ROUND);
+                .record_consent(from, read_id.round == CONSENT_ROUND);
         }
     }
 }

@@ -20,10 +20,13 @@ impl Paxos {
             // `start_phase1` picks a round above this one.
             proposal.ballot.round = slot_state.seniority.into();
             slot_state.seniority = slot_state.seniority.saturating_add(1);
-            let (number, rival_ballot) = (proposal.number, proposal.highest_seen_ballot);
+            let (proposal_number, rival_ballot) = (proposal.number, proposal.highest_seen_ballot);
             if rival_ballot.round > u64::from(slot_state.seniority) && self.yields_to(rival_ballot)
             {
-                return effects.set_timer(Timer::Retry(number), self.retry_delay(rival_ballot, 0));
+                return effects.set_timer(
+                    Timer::Retry(proposal_number),
+                    self.retry_delay(rival_ballot, 0),
+                );
             }
         }
         self.start_phase1(slot, effects);
@@ -36,19 +39,19 @@ impl Paxos {
             && !self.silent_peers.contains(&rival_ballot.node)
     }
 
-    /// The delay of the next ballot after `preemptions` ballots, of which `rival_ballot` preempted the last.
+    /// The delay of the next ballot after `preemption_count` ballots, of which `rival_ballot` preempted the last.
     pub(crate) fn retry_delay(
         &self,
         rival_ballot: Ballot,
-        preemptions: u32,
+        preemption_count: u32,
     ) -> RangeInclusive<Duration> {
         let options = self.config.options();
         if !self.yields_to(rival_ballot) {
-            return options.backoff.wait(preemptions);
+            return options.backoff.wait(preemption_count);
         }
         // The rival's `Chosen` ends this wait, so the timer only covers a rival that has failed. It
         // grows in case the rival is merely slow.
-        let timeout = options.resend.saturating_mul(preemptions.clamp(1, 8));
+        let timeout = options.resend.saturating_mul(preemption_count.clamp(1, 8));
         timeout..=timeout.saturating_mul(2)
     }
 
@@ -67,7 +70,7 @@ impl Paxos {
         {
             effects.set_timer(
                 Timer::Retry(proposal.number),
-                backoff.wait(proposal.preemptions),
+                backoff.wait(proposal.preemption_count),
             );
         }
     }

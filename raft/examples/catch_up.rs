@@ -32,9 +32,9 @@ const VALUE_BYTES: usize = 64 << 10;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// A node counts as caught up when it lags by fewer entries than this, because the log keeps
 /// growing.
-const CAUGHT_UP_LAG: u64 = 500;
+const CAUGHT_UP_LAG_ENTRIES: u64 = 500;
 /// Number of clients whose latency is measured. Each has one 256-byte call in flight.
-const CLIENTS: u32 = 4;
+const CLIENT_COUNT: u32 = 4;
 
 /// Values by number. A snapshot shares them instead of copying.
 #[derive(Default)]
@@ -83,7 +83,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
             let mut node = cluster.start::<Raft, _>(node, Values::default()).await?;
             Ok(node.wait().await?)
         }
-        [mebibytes] => measure_catch_up(mebibytes.parse()?).await,
+        [state_mib] => measure_catch_up(state_mib.parse()?).await,
         _ => Err("usage: catch_up MEBIBYTES".into()),
     }
 }
@@ -98,20 +98,20 @@ fn open_cluster(dir: &Path, addresses: &[SocketAddr]) -> Result<ClusterDir, Box<
 }
 
 /// The node processes and their directory, which are removed on drop.
-struct Nodes {
+struct NodeProcesses {
     dir: PathBuf,
     addresses: String,
     children: Vec<Process>,
 }
 
-impl Drop for Nodes {
+impl Drop for NodeProcesses {
     fn drop(&mut self) {
         self.children.clear();
         let _ = fs::remove_dir_all(&self.dir);
     }
 }
 
-impl Nodes {
+impl NodeProcesses {
     fn start(&mut self, node: usize) -> Result<(), Box<dyn Error>> {
         let mut command = Command::new(env::current_exe()?);
         command.arg(&self.dir).arg(&self.addresses);
@@ -133,12 +133,12 @@ impl Nodes {
     }
 }
 
-async fn measure_catch_up(mebibytes: usize) -> Result<(), Box<dyn Error>> {
+async fn measure_catch_up(state_mib: usize) -> Result<(), Box<dyn Error>> {
     let addresses = free_addresses(3);
     let dir = env::current_dir()?.join(format!("target/catch-up-{}", std::process::id()));
     let cluster = open_cluster(&dir, &addresses)?;
     let address_texts: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
-    let mut nodes = Nodes {
+    let mut nodes = NodeProcesses {
         dir,
         addresses: address_texts.join(","),
         children: Vec::new(),
@@ -147,9 +147,9 @@ async fn measure_catch_up(mebibytes: usize) -> Result<(), Box<dyn Error>> {
     nodes.start(2)?;
     let client = cluster.client()?;
     let started_at = Instant::now();
-    fill(&client, (mebibytes << 20) / VALUE_BYTES).await?;
+    fill_state(&client, (state_mib << 20) / VALUE_BYTES).await?;
     println!(
-        "filled with {mebibytes} MiB in {:.1?}",
+        "filled with {state_mib} MiB in {:.1?}",
         started_at.elapsed()
     );
 
@@ -174,12 +174,12 @@ async fn measure_catch_up(mebibytes: usize) -> Result<(), Box<dyn Error>> {
         let leader_status = client.inspect(NodeId(1), TIMEOUT).await?;
         if let Some(node_applied) = status_field(&node_status, "applied")
             && let Some(leader_applied) = status_field(&leader_status, "applied")
-            && node_applied + CAUGHT_UP_LAG > leader_applied
+            && node_applied + CAUGHT_UP_LAG_ENTRIES > leader_applied
         {
             break;
         }
     }
-    let elapsed = started_at.elapsed();
+    let catch_up_time = started_at.elapsed();
     println!("during  {}", load.take_summary());
     match snapshot_arrival_time {
         Some(snapshot_arrival_time) => {
@@ -187,7 +187,7 @@ async fn measure_catch_up(mebibytes: usize) -> Result<(), Box<dyn Error>> {
         }
         None => print!("node 3 got no snapshot"),
     }
-    println!(", and caught up after {elapsed:.1?}");
+    println!(", and caught up after {catch_up_time:.1?}");
     tokio::time::sleep(Duration::from_secs(5)).await;
     println!("after   {}", load.take_summary());
     println!("memory of nodes 1, 2, 3: {}", nodes.peak_memory());
@@ -208,7 +208,7 @@ fn status_field(status: &str, name: &str) -> Option<u64> {
     digits.parse().ok()
 }
 
-async fn fill(client: &Client, value_count: usize) -> Result<(), Box<dyn Error>> {
+async fn fill_state(client: &Client, value_count: usize) -> Result<(), Box<dyn Error>> {
     let mut tasks = Vec::new();
     for task_index in 0..8 {
         let mut session = client.session(TIMEOUT).await?;
@@ -242,7 +242,7 @@ impl Load {
             latencies: Arc::default(),
             is_stopping: Arc::default(),
         };
-        for client_index in 0..CLIENTS {
+        for client_index in 0..CLIENT_COUNT {
             let mut session = client.session(TIMEOUT).await?;
             let (latencies, is_stopping) =
                 (Arc::clone(&load.latencies), Arc::clone(&load.is_stopping));
@@ -268,14 +268,14 @@ impl Load {
     fn take_summary(&self) -> String {
         let mut latencies = std::mem::take(&mut *self.latencies.lock().expect("no panic"));
         latencies.sort_unstable();
-        let Some(longest) = latencies.last() else {
+        let Some(max_latency) = latencies.last() else {
             return "no call has ended".into();
         };
         let call_count = latencies.len();
         let [p50, p99, p999] =
             [500, 990, 999].map(|per_mille| latencies[call_count * per_mille / 1000]);
         format!(
-            "{call_count} calls, p50 {p50:.1?}, p99 {p99:.1?}, p99.9 {p999:.1?}, longest {longest:.1?}"
+            "{call_count} calls, p50 {p50:.1?}, p99 {p99:.1?}, p99.9 {p999:.1?}, longest {max_latency:.1?}"
         )
     }
 

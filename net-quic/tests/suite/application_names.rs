@@ -49,16 +49,20 @@ pub(crate) fn create_cluster(world: &World, node_count: u16) -> ClusterDir {
     ClusterDir::open_or_create(&world.root().join("cluster"), &addresses(node_count)).unwrap()
 }
 
-async fn start(cluster: &ClusterDir, name: &'static str) -> Result<ReplicaNode<Raft>, StartError> {
-    let node = cluster.start(NODE_1, NamedMachine(name)).await?;
+async fn start(
+    cluster: &ClusterDir,
+    application_name: &'static str,
+) -> Result<ReplicaNode<Raft>, StartError> {
+    let node = cluster
+        .start(NODE_1, NamedMachine(application_name))
+        .await?;
     node.wait_until_ready().await.unwrap();
     Ok(node)
 }
 
 #[track_caller]
-fn assert_belongs_to(name: &str, start_result: Result<impl Debug, StartError>) {
-    let is_rejected =
-        matches!(&start_result, Err(StartError::OtherApplication { stored, .. }) if stored == name);
+fn assert_belongs_to(application_name: &str, start_result: Result<impl Debug, StartError>) {
+    let is_rejected = matches!(&start_result, Err(StartError::OtherApplication { stored, .. }) if stored == application_name);
     assert!(is_rejected, "{start_result:?}");
 }
 
@@ -66,8 +70,8 @@ fn assert_belongs_to(name: &str, start_result: Result<impl Debug, StartError>) {
 fn a_directory_accepts_a_first_name_and_a_rollback_but_no_other_application() {
     Simulation::new(1).check(async |world| {
         let cluster = create_cluster(&world, 1);
-        let start_and_stop = async |name| {
-            start(&cluster, name)
+        let start_and_stop = async |application_name| {
+            start(&cluster, application_name)
                 .await
                 .unwrap()
                 .shutdown()
@@ -145,11 +149,11 @@ fn restored_and_recovered_clusters_keep_the_application() {
         let node = start(&cluster, "orders").await.unwrap();
         let backup = node.backup(&world.root().join("backup")).await.unwrap();
         node.shutdown().await.unwrap();
-        for (name, source) in [
+        for (dir_name, source) in [
             ("restored", Source::Backup(&backup)),
             ("recovered", Source::Survivors(&survivors)),
         ] {
-            let (dir, options) = (world.root().join(name), RecoveryOptions::default());
+            let (dir, options) = (world.root().join(dir_name), RecoveryOptions::default());
             let new_cluster =
                 recovery::create_cluster::<Raft>(source, &dir, &addresses(1), options).unwrap();
             assert_belongs_to(

@@ -134,10 +134,10 @@ impl StateMachine for BlockingMachine {
 /// Code that works on a laptop must not crash all nodes on a server.
 #[test]
 fn an_application_may_wait_for_async_code_in_place_whatever_the_number_of_threads() {
-    for threads in [1, 2] {
+    for thread_count in [1, 2] {
         let cluster = TestDir::new(1);
-        let mut runtime = Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(threads).enable_all().build();
+        let mut builder = Builder::new_multi_thread();
+        let runtime = builder.worker_threads(thread_count).enable_all().build();
         runtime.unwrap().block_on(async {
             let machine = BlockingMachine {
                 uses_block_in_place: true,

@@ -104,11 +104,11 @@ impl StateMachine for Counter {
 /// Returns the result of the last command.
 async fn write_commands(cluster: &ClusterDir, command_count: u64) -> u64 {
     let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
-    let mut count = Bytes::new();
+    let mut last_response = Bytes::new();
     for _ in 0..command_count {
-        count = session.call(&COMMAND[..]).await.unwrap();
+        last_response = session.call(&COMMAND[..]).await.unwrap();
     }
-    str::from_utf8(&count).unwrap().parse().unwrap()
+    str::from_utf8(&last_response).unwrap().parse().unwrap()
 }
 
 /// A single node, which has applied ten commands and truncated its log without a snapshot.
@@ -220,7 +220,7 @@ async fn check_recovery_with_state<A: LogProtocol<Options: Send>>() {
 
     let mut state_ahead_of_log = state.deep_copy();
     state_ahead_of_log.apply(Index(survivor.last().0 + 3), b"");
-    for (state, count) in [
+    for (state, recovered_count) in [
         (state_behind_log, 11),
         (state, 11),
         (state_ahead_of_log, 12),
@@ -230,7 +230,7 @@ async fn check_recovery_with_state<A: LogProtocol<Options: Send>>() {
         assert_eq!(state.stored().count, count_before, "the state is only read");
         assert_eq!(
             start_and_increment::<A>(&recovered_cluster).await,
-            count + 1
+            recovered_count + 1
         );
         fs::remove_dir_all(&new_dir).unwrap();
     }
@@ -332,15 +332,15 @@ async fn start_host(
     states: &[Counter; 2],
 ) -> (Host, Vec<Result<ReplicaNode<Raft>, StartError>>) {
     let settings = cluster.host_settings(NodeId(1)).unwrap();
-    let (host, mut replicas) = (cluster.start_host(settings).await.unwrap(), Vec::new());
+    let (host, mut start_results) = (cluster.start_host(settings).await.unwrap(), Vec::new());
     for (group, state) in (1..).map(GroupId).zip(states) {
         let settings = ReplicaSettings::new(group, [NodeId(1)]);
-        replicas.push(
+        start_results.push(
             host.start_replica(settings, cluster.log_limits(), state.clone())
                 .await,
         );
     }
-    (host, replicas)
+    (host, start_results)
 }
 
 /// Returns the result of a command in `group`.
@@ -358,14 +358,14 @@ async fn every_group_of_a_host_is_recovered_with_its_own_state() {
         old_cluster.with_snapshot_every(COMMAND.len()),
         Default::default(),
     );
-    let (host, replicas) = start_host(&old_cluster, &states).await;
+    let (host, start_results) = start_host(&old_cluster, &states).await;
     for group in [1, 1, 1, 2, 2, 2, 2] {
         increment_group(&old_cluster, group).await;
     }
     until("the logs are truncated", || {
-        let mut logs = replicas
+        let mut logs = start_results
             .iter()
-            .map(|replica| replica.as_ref().unwrap().status().log);
+            .map(|result| result.as_ref().unwrap().status().log);
         logs.all(|log| log.is_some_and(|log| log.base > Index::ZERO))
     })
     .await;
@@ -390,11 +390,11 @@ async fn every_group_of_a_host_is_recovered_with_its_own_state() {
 
     // An old state would skip the new log's commands, even if it does not store its owner.
     states.iter().for_each(|state| state.stored().owner = None);
-    let (host, replicas) = start_host(&new_cluster, &states).await;
+    let (host, start_results) = start_host(&new_cluster, &states).await;
     assert!(
-        replicas
+        start_results
             .iter()
-            .all(|replica| matches!(replica, Err(StartError::ForeignState { .. })))
+            .all(|result| matches!(result, Err(StartError::ForeignState { .. })))
     );
     host.shutdown().await;
     let (host, _replicas) = start_host(&new_cluster, &Default::default()).await;
@@ -434,15 +434,15 @@ async fn a_replica_that_was_removed_and_added_again_is_recovered_with_its_new_st
     old_states[1].wait_for_count(1).await;
 
     let operator = cluster.operator().unwrap().group(group);
-    retry_change(|remaining| operator.remove(nodes[1], remaining)).await;
+    retry_change(|time_left| operator.remove(nodes[1], time_left)).await;
     hosts[1].remove(group).await.unwrap();
     drop(replicas.pop());
     let (new_state, settings) = (Counter::default(), ReplicaSettings::joining(group, nodes));
     let replica = start_replica(&hosts[1], settings, &new_state).await;
     assert_ne!(replica.disk(), hosts[1].disk());
     let new_member = member(nodes[1], replica.disk(), addresses[1]);
-    retry_change(|remaining| operator.add_learner(new_member.clone(), remaining)).await;
-    retry_change(|remaining| operator.promote(nodes[1], remaining)).await;
+    retry_change(|time_left| operator.add_learner(new_member.clone(), time_left)).await;
+    retry_change(|time_left| operator.promote(nodes[1], time_left)).await;
     assert_eq!(increment(&cluster).await, "2");
     new_state.wait_for_count(2).await;
     for host in hosts {

@@ -120,9 +120,9 @@ async fn periodic_comparisons_find_a_divergence_without_an_operator() {
     for node in NODES.map(|id| cluster.node(id)) {
         node.compare_checksums_every(Duration::from_millis(50));
     }
-    let any_node_reports = |value| {
+    let any_node_reports = |diverged_gauge| {
         let mut nodes = NODES.iter();
-        nodes.any(|id| metric(cluster.node(*id), "state_diverged") == Some(value))
+        nodes.any(|id| metric(cluster.node(*id), "state_diverged") == Some(diverged_gauge))
     };
     until("a follower agrees with the leader", || any_node_reports(0)).await;
     assert!(!any_node_reports(1));

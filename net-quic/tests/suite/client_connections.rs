@@ -33,8 +33,8 @@ async fn a_rejected_client_learns_why() {
         .inspect(NodeId(1), WAIT_LIMIT)
         .await
         .unwrap_err();
-    let reason = "too many clients with this certificate";
-    assert!(error.to_string().contains(reason), "{error}");
+    let expected_reason = "too many clients with this certificate";
+    assert!(error.to_string().contains(expected_reason), "{error}");
 }
 
 /// Another node keeps redirecting the client to the leader. The client must back off and report the
@@ -71,8 +71,8 @@ fn a_client_that_the_leader_alone_rejects_learns_why_and_backs_off() {
             }
         };
         assert!(error.starts_with("node 3 cannot be reached"), "{error}");
-        let reason = "too many clients with this certificate";
-        assert!(error.contains(reason), "{error}");
+        let expected_reason = "too many clients with this certificate";
+        assert!(error.contains(expected_reason), "{error}");
         let refused_handshake_count = node_3.count(Counter::ClientsRefused);
         assert!(
             (1..40).contains(&refused_handshake_count),

@@ -61,15 +61,18 @@ async fn four_thousand_callers_share_one_connection_and_each_gets_its_own_respon
     let node_1 = start_echo_node(&ca, 1);
     let client = client(&ca, Role::Client, &[&node_1]);
     let mut callers = tokio::task::JoinSet::new();
-    for caller in 0..4096u64 {
+    for caller_number in 0..4096u64 {
         let client = client.clone();
         callers.spawn(async move {
             for call_number in 0..4 {
-                let sequence = caller * 4 + call_number;
-                let body = Bytes::from(vec![caller as u8; 1 + (caller % 300) as usize]);
+                let sequence = caller_number * 4 + call_number;
+                let body = Bytes::from(vec![
+                    caller_number as u8;
+                    1 + (caller_number % 300) as usize
+                ]);
                 let call = client.call_at(
                     NodeId(1),
-                    ClientId(caller.into()),
+                    ClientId(caller_number.into()),
                     Sequence(sequence),
                     body.clone(),
                     WAIT_LIMIT,
@@ -119,12 +122,12 @@ async fn callers_that_are_woken_together_share_their_packets() {
     let limits = Limits::default();
     let client = Client::connect([(NodeId(1), address)].into(), &identity, limits, None).unwrap();
     let mut callers = tokio::task::JoinSet::new();
-    for caller in 0..CALLERS {
+    for caller_number in 0..CALLERS {
         let client = client.clone();
         callers.spawn(async move {
             for call_number in 0..CALLS_PER_CALLER {
                 let (id, sequence, body) = (
-                    ClientId(caller.into()),
+                    ClientId(caller_number.into()),
                     Sequence(call_number),
                     "a body".into(),
                 );
@@ -316,8 +319,13 @@ fn a_call_for_which_no_new_session_is_opened_was_not_executed() {
             .endpoint
             .serve(ExpiringGateway(AtomicUsize::new(0)), String::new);
         let client = client(&ca, Role::Client, &[&node_1]);
-        let sessions = client.session_pool(Duration::from_secs(2));
-        let result = sessions.session().await.unwrap().call("a command").await;
+        let session_pool = client.session_pool(Duration::from_secs(2));
+        let result = session_pool
+            .session()
+            .await
+            .unwrap()
+            .call("a command")
+            .await;
         let expected_error = SessionError::Refused(Refusal::NotLeader(None)).to_string();
         assert_eq!(result.unwrap_err().to_string(), expected_error);
     });
@@ -366,9 +374,9 @@ async fn a_node_that_shuts_down_responds_to_the_calls_it_accepted() {
         .endpoint
         .serve(BlockedGateway(Arc::clone(&gate)), String::new);
     let client = client(&ca, Role::Client, &[&node_1]);
-    let caller = client.clone();
+    let task_client = client.clone();
     let call = tokio::spawn(async move {
-        caller
+        task_client
             .call_at(
                 NodeId(1),
                 ClientId(1),
@@ -480,7 +488,7 @@ async fn a_client_of_another_authority_reaches_no_node() {
     let (ca, other_ca) = (generate_ca(), ClusterCa::generate(CLUSTER).unwrap());
     let node_1 = start_echo_node(&ca, 1);
     let client = client(&other_ca, Role::Client, &[&node_1]);
-    let error = client
+    let result = client
         .call_at(
             NodeId(1),
             ClientId(1),
@@ -490,8 +498,8 @@ async fn a_client_of_another_authority_reaches_no_node() {
         )
         .await;
     assert!(
-        matches!(error, Err(CallError::Unreachable { .. })),
-        "{error:?}"
+        matches!(result, Err(CallError::Unreachable { .. })),
+        "{result:?}"
     );
 }
 
@@ -517,10 +525,10 @@ async fn a_response_of_any_length_arrives_and_hurts_no_other_caller() {
         let body = response_bytes.to_string().into();
         let call = client.call_at(NodeId(1), ClientId(1), Sequence(1), body, WAIT_LIMIT);
         async move {
-            let Ok(Answer::Done(result)) = call.await else {
+            let Ok(Answer::Done(response)) = call.await else {
                 panic!("no response of {response_bytes} bytes")
             };
-            assert!(result.len() == response_bytes && result.iter().all(|byte| *byte == 7));
+            assert!(response.len() == response_bytes && response.iter().all(|byte| *byte == 7));
         }
     };
     let small_calls = async {
@@ -596,8 +604,8 @@ async fn duration_max_disables_connection_and_call_timeouts() {
     let client = Client::connect(addresses, &identity, limits, None).unwrap();
     let calls = async {
         let mut session = client.session(Duration::MAX).await.unwrap();
-        let sessions = client.session_pool(Duration::MAX);
-        let results = [session.call("a").await, sessions.call("a").await];
+        let session_pool = client.session_pool(Duration::MAX);
+        let results = [session.call("a").await, session_pool.call("a").await];
         client.inspect(NodeId(1), Duration::MAX).await.unwrap();
         results.map(|result| result.unwrap().last().copied())
     };

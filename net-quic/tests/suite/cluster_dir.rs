@@ -26,9 +26,9 @@ use tempfile::TempDir;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Reissues the certificates of some roles.
-fn renew(cluster: &TestDir, names: &[&str], validity: Duration) {
-    for name in names {
-        let file = |extension: &str| cluster.path().join(format!("{name}.{extension}"));
+fn renew(cluster: &TestDir, file_stems: &[&str], validity: Duration) {
+    for file_stem in file_stems {
+        let file = |extension: &str| cluster.path().join(format!("{file_stem}.{extension}"));
         cluster
             .authority()
             .renew(&file("pem"), &file("key"), validity)
@@ -69,12 +69,18 @@ impl StateMachine for CommandCounter {
 #[test]
 fn one_call_renews_all_certificates_in_a_directory() {
     let cluster = TestDir::new(2);
-    let names = ["client", "node-1", "node-2", "operator"];
-    renew(&cluster, &names, DAY);
-    let renewed_names = cluster.renew().unwrap();
-    let roles: Vec<_> = renewed_names.iter().map(|name| name.role).collect();
-    let nodes = [1, 2].map(|id| Role::Node(NodeId(id)));
-    assert_eq!(roles, [Role::Client, nodes[0], nodes[1], Role::Operator]);
+    let file_stems = ["client", "node-1", "node-2", "operator"];
+    renew(&cluster, &file_stems, DAY);
+    let renewed_certificates = cluster.renew().unwrap();
+    let roles: Vec<_> = renewed_certificates
+        .iter()
+        .map(|certificate| certificate.role)
+        .collect();
+    let node_roles = [1, 2].map(|id| Role::Node(NodeId(id)));
+    assert_eq!(
+        roles,
+        [Role::Client, node_roles[0], node_roles[1], Role::Operator]
+    );
     fs::remove_file(cluster.path().join("ca.key")).unwrap();
     for role in roles {
         let identity = cluster.identity(role).unwrap();
@@ -294,7 +300,7 @@ async fn hosts_can_be_set_after_the_start_and_any_node_serves_reads() {
     let cluster =
         ClusterDir::open_or_create(&directory.path().join("cluster"), &placeholder_addresses)
             .unwrap();
-    let hosts: Vec<(NodeId, HostAddress)> = (1..)
+    let host_addresses: Vec<(NodeId, HostAddress)> = (1..)
         .map(NodeId)
         .zip(free_addresses(2))
         .map(|(node, address)| (node, address.to_string().parse().unwrap()))
@@ -305,12 +311,13 @@ async fn hosts_can_be_set_after_the_start_and_any_node_serves_reads() {
     };
     let client = cluster.client().unwrap();
     let mut nodes = Vec::new();
-    for (node, host) in &hosts {
-        let settings = settings_at::<Raft>(&cluster, *node, host.to_string().parse().unwrap());
+    for (node, host_address) in &host_addresses {
+        let settings =
+            settings_at::<Raft>(&cluster, *node, host_address.to_string().parse().unwrap());
         let start_future = cluster.start_with(settings, limits, CommandCounter::default());
         let replica = start_future.await.unwrap();
-        replica.set_hosts(hosts.iter().cloned().collect());
-        client.set_host(*node, host.clone());
+        replica.set_hosts(host_addresses.iter().cloned().collect());
+        client.set_host(*node, host_address.clone());
         nodes.push(replica);
     }
     let mut session = client.session(WAIT_LIMIT).await.unwrap();

@@ -57,28 +57,31 @@ impl<A: LogProtocol> Nodes<A> {
         .await;
     }
 
-    /// Waits until a field of a node's status contains `expected`.
-    async fn wait_for_status_field(&self, id: u16, field: &str, expected: &str) {
+    /// Waits until a field of a node's status contains `expected_text`.
+    async fn wait_for_status_field(&self, id: u16, field: &str, expected_text: &str) {
         let operator = self.cluster.operator().unwrap();
         let inspect = async || {
             let text = operator.inspect(NodeId(id), WAIT_LIMIT).await.unwrap();
             let status: serde_json::Value = serde_json::from_str(&text).unwrap();
             let value = status[field].to_string();
-            value.contains(expected).then_some(()).ok_or((field, value))
+            value
+                .contains(expected_text)
+                .then_some(())
+                .ok_or((field, value))
         };
         retry(WAIT_LIMIT, inspect).await;
     }
 }
 
-/// A lease cannot be turned on at one node alone, but it can node by node through `transitional`.
+/// A lease cannot be turned on at one node alone, but it can node by node through `transitional_options`.
 async fn check_leases_change_in_two_rounds<A: LogProtocol>(
     setting_name: &str,
-    transitional: A::Options,
-    enabled: A::Options,
+    transitional_options: A::Options,
+    lease_options: A::Options,
 ) {
     let mut nodes = Nodes::<A>::new();
     for (id, options) in [
-        (1, &enabled),
+        (1, &lease_options),
         (2, &Default::default()),
         (3, &Default::default()),
     ] {
@@ -98,7 +101,7 @@ async fn check_leases_change_in_two_rounds<A: LogProtocol>(
         ),
         (0, None)
     );
-    for options in [&transitional, &enabled] {
+    for options in [&transitional_options, &lease_options] {
         for id in 1..=3 {
             nodes.restart(id, options).await;
             nodes.commit_and_wait_for(&[1, 2, 3]).await;
@@ -109,8 +112,8 @@ async fn check_leases_change_in_two_rounds<A: LogProtocol>(
 #[test]
 fn raft_leases_are_compared_and_can_be_turned_on_node_by_node() {
     in_virtual_time(async {
-        let options_with = |percent| raft::Options {
-            lease_percent: Some(percent),
+        let options_with = |lease_percent| raft::Options {
+            lease_percent: Some(lease_percent),
             ..Default::default()
         };
         check_leases_change_in_two_rounds::<Raft>("`leases`", options_with(0), options_with(80))
@@ -121,8 +124,8 @@ fn raft_leases_are_compared_and_can_be_turned_on_node_by_node() {
 #[test]
 fn multipaxos_leases_are_compared_and_can_be_turned_on_node_by_node() {
     in_virtual_time(async {
-        let options_with = |millis| multipaxos::Options {
-            lease: Some(Duration::from_millis(millis)),
+        let options_with = |lease_ms| multipaxos::Options {
+            lease: Some(Duration::from_millis(lease_ms)),
             ..Default::default()
         };
         check_leases_change_in_two_rounds::<MultiPaxos>(
@@ -144,12 +147,12 @@ async fn mismatched_quorum_sizes_are_reported_by_both_nodes() {
     };
     nodes.restart(1, &flexible_quorums).await;
     nodes.restart(2, &Default::default()).await;
-    for (id, text) in [
+    for (id, expected_text) in [
         (1, "`phase2` is 1 on this node and majority on node 2"),
         (2, "`phase2` is majority on this node and 1 on node 1"),
     ] {
         nodes
-            .wait_for_status_field(id, "settings_differ", text)
+            .wait_for_status_field(id, "settings_differ", expected_text)
             .await;
     }
 }
@@ -212,9 +215,10 @@ async fn two_reformatted_disks_serve_only_when_the_operator_has_named_all_disks(
 #[test]
 fn the_election_timeout_changes_under_leases_without_losing_the_quorum() {
     in_virtual_time(async {
-        let options_with = |percent, millis| raft::Options {
-            lease_percent: Some(percent),
-            ..raft::Options::default().with_election_timeout(Duration::from_millis(millis))
+        let options_with = |lease_percent, election_timeout_ms| raft::Options {
+            lease_percent: Some(lease_percent),
+            ..raft::Options::default()
+                .with_election_timeout(Duration::from_millis(election_timeout_ms))
         };
         let mut nodes = Nodes::<Raft>::new();
         for id in 1..=3 {

@@ -80,12 +80,12 @@ fn assert_equal_states_detects_divergence_and_fields_missing_from_snapshots() {
     let check =
         async |cluster: TestCluster| cluster.assert_equal_states::<Typed<Store<false>>>().await;
     assert_eq!(failure_message::<false>(None, check), None);
-    for (bug, expected) in [
+    for (bug, expected_text) in [
         (Bug::HashOrder, "and node 2"),
         (Bug::FieldNotInSnapshots, "its snapshot restores"),
     ] {
         let failure = failure_message::<false>(Some(bug), check).unwrap();
-        assert!(failure.contains(expected), "{failure}");
+        assert!(failure.contains(expected_text), "{failure}");
     }
 }
 

@@ -48,10 +48,10 @@ async fn messages_of_one_class_keep_their_order() {
         }
         node_2
     });
-    for expected in 0..20_000 {
+    for expected_number in 0..20_000 {
         let (from, message) = node_1.receive().await;
         assert_eq!(from, NodeId(2));
-        assert!(matches!(message, Message::Entry { number, .. } if number == expected));
+        assert!(matches!(message, Message::Entry { number, .. } if number == expected_number));
     }
     sender.await.unwrap();
 }
@@ -76,6 +76,6 @@ async fn a_client_gets_a_response() {
         response,
         Answer::Done(b"\x05\0\0\0\0\0\0\0hello"[..].into())
     );
-    let text = client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap();
-    assert_eq!(text, "{\"role\":\"leader\"}");
+    let status_json = client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap();
+    assert_eq!(status_json, "{\"role\":\"leader\"}");
 }

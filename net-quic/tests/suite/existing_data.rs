@@ -35,9 +35,9 @@ impl NumberSet {
     }
 
     async fn wait_for_numbers_below(&self, end: u32) {
-        let expected: BTreeSet<u32> = (0..end).collect();
+        let expected_numbers: BTreeSet<u32> = (0..end).collect();
         until("a node has all data", || {
-            *self.0.lock().unwrap() == expected
+            *self.0.lock().unwrap() == expected_numbers
         })
         .await;
     }
@@ -67,8 +67,8 @@ impl StateMachine for NumberSet {
     }
 }
 
-/// Starts the initial members with empty states, and waits until each has the numbers below `end`.
-async fn start<A: LogProtocol>(cluster: &ClusterDir, end: u32) -> Vec<ReplicaNode<A>> {
+/// Starts the initial members with empty states, and waits until each has the numbers below `numbers_end`.
+async fn start<A: LogProtocol>(cluster: &ClusterDir, numbers_end: u32) -> Vec<ReplicaNode<A>> {
     let (mut nodes, mut states) = (Vec::new(), Vec::new());
     for id in 1..=3 {
         let state = NumberSet::default();
@@ -77,16 +77,20 @@ async fn start<A: LogProtocol>(cluster: &ClusterDir, end: u32) -> Vec<ReplicaNod
         states.push(state);
     }
     for state in states {
-        state.wait_for_numbers_below(end).await;
+        state.wait_for_numbers_below(numbers_end).await;
     }
     nodes
 }
 
 async fn check_existing_data<A: LogProtocol>() {
     let directory = TempDir::new().unwrap();
-    let dir = directory.path().join("cluster");
+    let cluster_dir = directory.path().join("cluster");
     let bootstrap = || {
-        recovery::bootstrap_with::<A, _>(NumberSet::below(INITIAL_SIZE), &dir, &free_addresses(3))
+        recovery::bootstrap_with::<A, _>(
+            NumberSet::below(INITIAL_SIZE),
+            &cluster_dir,
+            &free_addresses(3),
+        )
     };
     let cluster = bootstrap().unwrap();
     let second_attempt = bootstrap();
@@ -152,8 +156,9 @@ impl StateMachine for OnDiskState {
 
     fn restore(&mut self, chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
         let bytes: Vec<u8> = chunks.flatten().collect();
-        let applied: [u8; 8] = bytes.try_into().map_err(|_| "no number")?;
-        self.applied.store(u64::from_le_bytes(applied), SeqCst);
+        let applied_bytes: [u8; 8] = bytes.try_into().map_err(|_| "no number")?;
+        self.applied
+            .store(u64::from_le_bytes(applied_bytes), SeqCst);
         self.restore_count.fetch_add(1, SeqCst);
         Ok(())
     }
@@ -163,9 +168,10 @@ impl StateMachine for OnDiskState {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_does_not_set_a_state_on_disk_back_to_the_existing_data() {
     let directory = TempDir::new().unwrap();
-    let (dir, addresses) = (directory.path().join("cluster"), free_addresses(1));
+    let (cluster_dir, addresses) = (directory.path().join("cluster"), free_addresses(1));
     let cluster =
-        recovery::bootstrap_with::<Raft, _>(OnDiskState::default(), &dir, &addresses).unwrap();
+        recovery::bootstrap_with::<Raft, _>(OnDiskState::default(), &cluster_dir, &addresses)
+            .unwrap();
     let state = OnDiskState::default();
     for _ in 0..2 {
         let node = cluster.start::<Raft, _>(NodeId(1), state.clone()).await;
@@ -180,10 +186,10 @@ async fn a_restart_does_not_set_a_state_on_disk_back_to_the_existing_data() {
 #[test]
 fn a_state_that_has_applied_another_log_cannot_bootstrap_a_cluster() {
     let directory = TempDir::new().unwrap();
-    let dir = directory.path().join("cluster");
+    let cluster_dir = directory.path().join("cluster");
     let used_state = OnDiskState::default();
     used_state.applied.store(7, SeqCst);
-    let result = recovery::bootstrap_with::<Raft, _>(used_state, &dir, &free_addresses(1));
+    let result = recovery::bootstrap_with::<Raft, _>(used_state, &cluster_dir, &free_addresses(1));
     let reason = result.unwrap_err().to_string();
     assert!(
         reason.contains("entry 7") && reason.contains("`create_cluster`"),

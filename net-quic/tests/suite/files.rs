@@ -73,8 +73,11 @@ fn an_error_names_the_file() {
 #[test]
 fn a_key_never_reaches_a_log() {
     let identity = generate_ca().issue(Role::Client).unwrap();
-    let text = format!("{identity:?}");
-    assert!(text.contains("Client") && text.len() < 200, "{text}");
+    let debug_text = format!("{identity:?}");
+    assert!(
+        debug_text.contains("Client") && debug_text.len() < 200,
+        "{debug_text}"
+    );
 }
 
 #[tokio::test]
@@ -84,8 +87,8 @@ async fn a_port_in_use_is_named() {
     let mut settings = config(ca.issue(Role::Node(NodeId(2))).unwrap(), 2, 1);
     settings.address = node_1.address;
     let error = Endpoint::bind(settings).unwrap_err();
-    let port = format!("port {}", node_1.address.port());
-    assert!(error.to_string().contains(&port), "{error}");
+    let port_text = format!("port {}", node_1.address.port());
+    assert!(error.to_string().contains(&port_text), "{error}");
 }
 
 #[tokio::test]

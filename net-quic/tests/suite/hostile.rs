@@ -72,10 +72,10 @@ impl Forger {
         let mut params = CertificateParams::default();
         params.extended_key_usages = purposes.to_vec();
         let uri = format!("consensus://{CLUSTER}/node/{id}");
-        let dns = format!("n{id}.{CLUSTER}.consensus.invalid");
+        let dns_name = format!("n{id}.{CLUSTER}.consensus.invalid");
         params.subject_alt_names = vec![
             SanType::URI(uri.try_into().unwrap()),
-            SanType::DnsName(dns.try_into().unwrap()),
+            SanType::DnsName(dns_name.try_into().unwrap()),
         ];
         let certificate = if is_ca_signed {
             params.signed_by(&key, &Issuer::from_params(&self.params, &self.key))
@@ -243,7 +243,7 @@ async fn nw_08_rotation_under_load_fails_no_request() {
         .unwrap()
     };
     // Operators give both CAs first to clients, then to nodes. Then each gets a new certificate.
-    let mut caller = connect(&old_ca, both_roots.clone());
+    let mut current_client = connect(&old_ca, both_roots.clone());
     let mut call_count = 0;
     for (authority, trusted_roots, next_client) in [
         (
@@ -261,10 +261,10 @@ async fn nw_08_rotation_under_load_fails_no_request() {
         while node_1.count(Counter::ClientsConnected) < connections_before + 2 {
             assert!(started_at.elapsed() < WAIT_LIMIT, "it is never replaced");
             call_count += 1;
-            call(&caller, call_count).await;
+            call(&current_client, call_count).await;
         }
         if let Some(next_client) = next_client {
-            caller = next_client;
+            current_client = next_client;
         }
     }
     let failures_before = node_1.count(Counter::HandshakeFailed);
@@ -338,7 +338,7 @@ async fn nw_02_repeated_rejected_connections_do_not_fill_the_log() {
         ..raw::hello(2, 1)
     };
     let endpoint = hostile::socket().unwrap();
-    for attempts in 1..=40 {
+    for attempt_count in 1..=40 {
         let client_config = raw::config(&identity, PEER, None);
         let target = (CLUSTER, NodeId(1));
         let raw_client =
@@ -347,7 +347,7 @@ async fn nw_02_repeated_rejected_connections_do_not_fill_the_log() {
         let _streams = raw_client.begin(&forged_hello.frame()).await;
         raw_client.connection.closed().await;
         until("it is counted", || {
-            node_1.count(Counter::WrongCluster) == attempts
+            node_1.count(Counter::WrongCluster) == attempt_count
         })
         .await;
     }
@@ -396,7 +396,7 @@ async fn a_flood_of_handshakes_is_bounded_and_lets_a_peer_in() {
     let foreign_identity = generate_ca().issue(Role::Node(NodeId(2))).unwrap();
     let foreign_identity = foreign_identity.trusting(vec![ca.certificate().clone()]);
     let silent_identity = node_identity(&ca, 3);
-    let mut flood = tokio::task::JoinSet::new();
+    let mut flood_tasks = tokio::task::JoinSet::new();
     for attempt_number in 0..200 {
         let identity = if attempt_number % 2 == 0 {
             &foreign_identity
@@ -405,7 +405,7 @@ async fn a_flood_of_handshakes_is_bounded_and_lets_a_peer_in() {
         };
         let client_config = raw::config(identity, PEER, None);
         let address = node_1.address;
-        flood.spawn(async move {
+        flood_tasks.spawn(async move {
             let attempt = async {
                 if let Ok(raw_client) = raw::dial(address, 1, client_config).await {
                     // Sends nothing until the node disconnects it.
@@ -416,7 +416,7 @@ async fn a_flood_of_handshakes_is_bounded_and_lets_a_peer_in() {
             let _ = tokio::time::timeout(Duration::from_secs(2), attempt).await;
         });
     }
-    flood.join_all().await;
+    flood_tasks.join_all().await;
     let deferred_or_rejected_count =
         node_1.count(Counter::Retried) + node_1.count(Counter::TurnedAway);
     // Quinn drops further packets before the node sees them.
@@ -441,11 +441,11 @@ async fn x8_one_address_cannot_block_the_handshakes_of_others() {
     let node_1 = start(settings);
     node_1.endpoint.serve(Echo, String::new);
     let silent_identity = ca.issue(Role::Client).unwrap();
-    let mut flood = tokio::task::JoinSet::new();
+    let mut flood_tasks = tokio::task::JoinSet::new();
     for _ in 0..24 {
         let client_config = raw::config(&silent_identity, CLIENT, None);
         let address = node_1.address;
-        flood.spawn(async move {
+        flood_tasks.spawn(async move {
             let socket = hostile::socket_at(2).unwrap();
             loop {
                 let target = (CLUSTER, NodeId(1));
@@ -535,7 +535,7 @@ async fn x6_one_certificate_cannot_take_all_client_slots() {
     // A released slot can be used again.
     connections.clear();
     // The node releases the slots only when it notices that the connections are closed.
-    let _admitted = retry(WAIT_LIMIT, async || {
+    let _admitted_connection = retry(WAIT_LIMIT, async || {
         let client_config = raw::config(&greedy_identity, CLIENT, None);
         let raw_client = raw::dial(node_1.address, 1, client_config).await.unwrap();
         let streams = raw_client.settle(&raw::hello(0, 0)).await;
@@ -599,13 +599,13 @@ fn the_quic_library_is_not_older_than_its_advisories() {
         split_version(rest.split_once('"').unwrap().0)
     };
     let lock_lines: Vec<&str> = include_str!("../../../Cargo.lock").lines().collect();
-    let package_line = lock_lines
+    let package_line_index = lock_lines
         .iter()
         .position(|line| *line == "name = \"quinn-proto\"");
-    let locked_version = parse_version(lock_lines[package_line.unwrap() + 1]);
-    let mut manifest = include_str!("../../../Cargo.toml").lines();
+    let locked_version = parse_version(lock_lines[package_line_index.unwrap() + 1]);
+    let mut manifest_lines = include_str!("../../../Cargo.toml").lines();
     let required_version = parse_version(
-        manifest
+        manifest_lines
             .find(|line| line.starts_with("quinn-proto"))
             .unwrap(),
     );

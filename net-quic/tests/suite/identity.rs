@@ -304,7 +304,7 @@ async fn bad_frames_of_a_good_peer_end_its_connection_and_nothing_else() {
         let raw_client = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None))
             .await
             .unwrap();
-        let _hello = raw_client.settle(&raw::hello(3, 1)).await.unwrap();
+        let _hello_streams = raw_client.settle(&raw::hello(3, 1)).await.unwrap();
         node_1.wait_for_connection(3).await;
         let _stream = raw_client.control(bytes).await.unwrap();
         raw_client.connection.closed().await;
@@ -327,7 +327,7 @@ async fn an_incomplete_frame_times_out() {
     let raw_client = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None))
         .await
         .unwrap();
-    let _hello = raw_client.settle(&raw::hello(2, 1)).await.unwrap();
+    let _hello_streams = raw_client.settle(&raw::hello(2, 1)).await.unwrap();
     let mut stream = raw_client.control(&[200, 0, 0, 0]).await.unwrap();
     while stream.write_all(&[1]).await.is_ok() {
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -346,7 +346,7 @@ async fn a_long_frame_may_take_longer_than_a_short_one() {
     let raw_client = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None))
         .await
         .unwrap();
-    let _hello = raw_client.settle(&raw::hello(2, 1)).await.unwrap();
+    let _hello_streams = raw_client.settle(&raw::hello(2, 1)).await.unwrap();
     let mut payload = Vec::new();
     let number = 7;
     let message = Message::Entry {
@@ -394,7 +394,7 @@ async fn no_ticket_is_issued_and_no_early_data_is_taken() {
     let config = raw::config(&identity, PEER, Some(session_store));
     let first_peer = raw::dial(node_1.address, 1, config.clone()).await.unwrap();
     // The node's hello is sent after the handshake, so a ticket would have arrived before it.
-    let _hello = first_peer.settle(&raw::hello(2, 1)).await.unwrap();
+    let _hello_streams = first_peer.settle(&raw::hello(2, 1)).await.unwrap();
     first_peer.connection.close(0u32.into(), b"");
     let server_name = format!("n1.{CLUSTER}.consensus.invalid");
     let second_connection = first_peer
@@ -433,23 +433,20 @@ async fn frames_of_an_earlier_run_are_dropped() {
     let address = node_1.address;
     let dial = || raw::dial(address, 1, raw::config(&identity, PEER, None));
     let (old_peer, new_peer) = (dial().await.unwrap(), dial().await.unwrap());
-    let _old_hello = old_peer.settle(&raw::hello(2, 4)).await.unwrap();
+    let _old_hello_streams = old_peer.settle(&raw::hello(2, 4)).await.unwrap();
     let mut old_stream = old_peer.control(&raw::beat_frame(1)).await.unwrap();
     assert_eq!(node_1.receive().await.1, Message::Beat { number: 1 });
 
-    let _new_hello = new_peer.settle(&raw::hello(2, 5)).await.unwrap();
+    let _new_hello_streams = new_peer.settle(&raw::hello(2, 5)).await.unwrap();
     let mut new_stream = new_peer.control(&raw::beat_frame(2)).await.unwrap();
     assert_eq!(node_1.receive().await.1, Message::Beat { number: 2 });
     let _ = old_stream.write_all(&raw::beat_frame(3)).await;
     old_peer.connection.closed().await;
 
     // The earlier incarnation cannot reconnect either.
-    let late_connection = dial().await.unwrap();
-    let (_send, _recv) = late_connection
-        .begin(&raw::hello(2, 4).frame())
-        .await
-        .unwrap();
-    late_connection.connection.closed().await;
+    let late_peer = dial().await.unwrap();
+    let (_send, _recv) = late_peer.begin(&raw::hello(2, 4).frame()).await.unwrap();
+    late_peer.connection.closed().await;
     assert!(node_1.count(Counter::StaleBoot) >= 1);
     // Beat 3 would precede this one in the inbox.
     new_stream.write_all(&raw::beat_frame(4)).await.unwrap();
@@ -466,7 +463,7 @@ async fn a_node_on_an_old_copy_of_its_disk_is_rejected_with_the_reason() {
     let address = node_1.address;
     let dial = || raw::dial(address, 1, raw::config(&identity, PEER, None));
     let newest_peer = dial().await.unwrap();
-    let _hello = newest_peer.settle(&raw::hello(2, 5)).await.unwrap();
+    let _hello_streams = newest_peer.settle(&raw::hello(2, 5)).await.unwrap();
     node_1.wait_for_connection(2).await;
     newest_peer.connection.close(0u32.into(), b"");
     until("the newest run has ended", || {
@@ -497,7 +494,7 @@ async fn another_disk_under_a_known_id_is_rejected() {
     let address = node_1.address;
     let dial = || raw::dial(address, 1, raw::config(&identity, PEER, None));
     let (old_peer, wiped_peer) = (dial().await.unwrap(), dial().await.unwrap());
-    let _hello = old_peer.settle(&raw::hello(2, 4)).await.unwrap();
+    let _hello_streams = old_peer.settle(&raw::hello(2, 4)).await.unwrap();
     node_1.wait_for_connection(2).await;
     let hello = Hello {
         disk: 77,
@@ -518,7 +515,7 @@ async fn of_two_connections_the_one_of_the_lower_id_stays() {
     let address = node_1.address;
     let dial = || raw::dial(address, 1, raw::config(&identity, PEER, None));
     let higher_id_peer = dial().await.unwrap();
-    let _hello = higher_id_peer.settle(&raw::hello(2, 1)).await.unwrap();
+    let _hello_streams = higher_id_peer.settle(&raw::hello(2, 1)).await.unwrap();
     node_1.wait_for_connection(2).await;
 
     exchange_addresses(&[&node_1, &node_2]);
@@ -527,12 +524,9 @@ async fn of_two_connections_the_one_of_the_lower_id_stays() {
     assert_eq!(node_1.endpoint.connected(), [NodeId(2)]);
 
     // In the opposite order, the new connection does not replace the established one.
-    let second_connection = dial().await.unwrap();
-    let _streams = second_connection
-        .begin(&raw::hello(2, 1).frame())
-        .await
-        .unwrap();
-    second_connection.connection.closed().await;
+    let second_peer = dial().await.unwrap();
+    let _streams = second_peer.begin(&raw::hello(2, 1).frame()).await.unwrap();
+    second_peer.connection.closed().await;
 
     for number in 0..100 {
         node_2.send(1, Message::Beat { number });

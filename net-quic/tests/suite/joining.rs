@@ -49,10 +49,10 @@ fn a_node_joins_though_the_state_transfer_outlasts_the_step_timeout() {
             cluster.join::<Raft, _>(NodeId(4), address, machine, timeout)
         };
         // No node is up yet. The next attempt finds the disk and the port free.
-        let join_without_members = join().await;
+        let early_join_result = join().await;
         assert!(
-            matches!(join_without_members, Err(JoinError::Manage { .. })),
-            "{join_without_members:?}"
+            matches!(early_join_result, Err(JoinError::Manage { .. })),
+            "{early_join_result:?}"
         );
 
         let initial_members = [
@@ -67,8 +67,8 @@ fn a_node_joins_though_the_state_transfer_outlasts_the_step_timeout() {
         // A node that falls behind receives the leader's snapshot instead of taking
         // its own.
         until("every initial member has a snapshot", || {
-            let mut snapshots = initial_members.iter().map(|node| node.snapshots());
-            snapshots.all(|snapshots| snapshots.kept + snapshots.received > 0)
+            let mut snapshot_counts = initial_members.iter().map(|node| node.snapshots());
+            snapshot_counts.all(|counts| counts.kept + counts.received > 0)
         })
         .await;
         let node_4 = join().await.unwrap();
@@ -103,7 +103,7 @@ async fn a_cluster_is_reachable_after_all_initial_members_were_replaced() {
     let node_1 = node_1.await.unwrap();
     let node_2 = join(2).await.unwrap();
     let operator = cluster.operator().unwrap();
-    retry_change(|remaining| operator.remove(NodeId(1), remaining)).await;
+    retry_change(|time_left| operator.remove(NodeId(1), time_left)).await;
     stop(node_1).await;
 
     let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
@@ -114,8 +114,8 @@ async fn a_cluster_is_reachable_after_all_initial_members_were_replaced() {
     // A machine that runs no node.
     let client_dir = cluster.scratch("clients");
     fs::create_dir(&client_dir).unwrap();
-    for file in ["ca.pem", "client.pem", "client.key"] {
-        fs::copy(cluster.path().join(file), client_dir.join(file)).unwrap();
+    for file_name in ["ca.pem", "client.pem", "client.key"] {
+        fs::copy(cluster.path().join(file_name), client_dir.join(file_name)).unwrap();
     }
     let cluster = ClusterDir::open_or_create(&client_dir, &addresses[..1]).unwrap();
     let cluster = cluster.with_contacts([(NodeId(2), addresses[1])]);
@@ -226,12 +226,12 @@ fn an_interrupted_join_resumes_but_never_with_a_blank_disk() {
 
         // A node with a new ID replaces one whose disk is lost, even an initial member.
         let operator = cluster.operator().unwrap();
-        retry_change(|remaining| operator.remove(node_4, remaining)).await;
+        retry_change(|time_left| operator.remove(node_4, time_left)).await;
         let node_2 = initial_members.remove(1);
         let old_address = node_2.address();
         stop(node_2).await;
         fs::remove_dir_all(cluster.data(NodeId(2))).unwrap();
-        retry_change(|remaining| operator.remove(NodeId(2), remaining)).await;
+        retry_change(|time_left| operator.remove(NodeId(2), time_left)).await;
         let node_5 = join(NodeId(5), old_address, WAIT_LIMIT).await.unwrap();
         stop(initial_members.remove(1)).await;
         session.call("second").await.unwrap();
@@ -315,8 +315,8 @@ fn a_member_with_an_unmounted_disk_keeps_its_membership() {
         fs::create_dir(&mount_point).unwrap();
         fs::rename(dir.join("away"), mount_point.join("data-2")).unwrap();
         // These files are needed only for the first start.
-        for file in ["operator.pem", "operator.key"] {
-            fs::remove_file(dir.join(file)).unwrap();
+        for file_name in ["operator.pem", "operator.key"] {
+            fs::remove_file(dir.join(file_name)).unwrap();
         }
         let running_node = join().await.unwrap();
         drop((node_1, running_node));

@@ -47,9 +47,9 @@ async fn loss_duplication_and_reordering_of_packets_leave_messages_whole() {
             node_1.peers.flush();
         }
     }
-    for expected in 0..200 {
+    for expected_number in 0..200 {
         let (_, message) = node_2.receive().await;
-        assert!(matches!(message, Message::Entry { number, .. } if number == expected));
+        assert!(matches!(message, Message::Entry { number, .. } if number == expected_number));
     }
 }
 

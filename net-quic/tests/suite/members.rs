@@ -11,17 +11,17 @@ use tokio::time::timeout;
 async fn a_node_reports_members_that_join_and_its_own_shutdown() {
     let (node_1, node_4) = (NodeId(1), NodeId(4));
     let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| CommandHistory::default()).await;
-    let mut changes = cluster.node(node_1).group_changes();
+    let mut membership_rx = cluster.node(node_1).group_changes();
     let (dir, address) = (cluster.dir().clone(), free_addresses(1)[0]);
     let pending_join = dir.join::<Raft, _>(node_4, address, CommandHistory::default(), WAIT_LIMIT);
     let _joined_node = pending_join.await.unwrap();
     let becomes_voter = async {
         loop {
-            let group = changes.borrow_and_update().clone();
-            if group.is_some_and(|group| group.is_voter(node_4)) {
+            let membership = membership_rx.borrow_and_update().clone();
+            if membership.is_some_and(|membership| membership.is_voter(node_4)) {
                 return;
             }
-            changes.changed().await.unwrap();
+            membership_rx.changed().await.unwrap();
         }
     };
     timeout(WAIT_LIMIT, becomes_voter)
@@ -29,7 +29,7 @@ async fn a_node_reports_members_that_join_and_its_own_shutdown() {
         .expect("it hears of node 4");
 
     cluster.stop(node_1).await;
-    let channel_closed = async { while changes.changed().await.is_ok() {} };
+    let channel_closed = async { while membership_rx.changed().await.is_ok() {} };
     timeout(WAIT_LIMIT, channel_closed)
         .await
         .expect("it has ended");

@@ -230,13 +230,13 @@ fn a_damaged_lineage_is_reported_and_an_older_log_beside_an_intact_one_is_an_old
         let current_lineage = fs::read(nodes.dir.data(NodeId(3)).join("lineage")).unwrap();
         let mut damaged_lineage = current_lineage.clone();
         damaged_lineage[5] ^= 1;
-        for (lineage, expected) in [
+        for (lineage, expected_text) in [
             (damaged_lineage, "it is damaged"),
             (current_lineage, "is an old copy"),
         ] {
             fs::write(copy_dir.join("lineage"), lineage).unwrap();
             let error = net_quic::explain(&nodes.start_copy(&copy_dir).await.unwrap_err());
-            assert!(error.contains(expected), "{error}");
+            assert!(error.contains(expected_text), "{error}");
         }
     });
 }
@@ -295,8 +295,8 @@ fn a_group_that_is_removed_reclaimed_and_added_again_raises_no_alarm() {
         let disk = hosts.replicas[&(3, 7)].disk();
         let member = member(NodeId(3), disk, hosts.addresses[&NodeId(3)]);
         let group_operator = hosts.client(Role::Operator).group(removed_group);
-        retry_change(|remaining| group_operator.readmit(member.clone(), remaining)).await;
-        retry_change(|remaining| group_operator.promote(NodeId(3), remaining)).await;
+        retry_change(|time_left| group_operator.readmit(member.clone(), time_left)).await;
+        retry_change(|time_left| group_operator.promote(NodeId(3), time_left)).await;
         hosts.stop(3).await;
         hosts.start_host(3).await;
         hosts.try_start_replica(3, join_settings()).await.unwrap();

@@ -46,12 +46,12 @@ impl ExternalCa {
 
     /// Replaces the certificate and key of a role in `dir`. The key stays readable only by its
     /// owner.
-    fn issue(&self, dir: &Path, file_stem: &str, uri: String, dns: Option<String>) {
+    fn issue(&self, dir: &Path, file_stem: &str, uri: String, dns_name: Option<String>) {
         let mut params = CertificateParams::default();
         params.subject_alt_names = vec![SanType::URI(uri.try_into().unwrap())];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if let Some(dns) = dns {
-            let name = SanType::DnsName(dns.try_into().unwrap());
+        if let Some(dns_name) = dns_name {
+            let name = SanType::DnsName(dns_name.try_into().unwrap());
             params.subject_alt_names.push(name);
             let usage = ExtendedKeyUsagePurpose::ServerAuth;
             params.extended_key_usages.push(usage);
@@ -74,13 +74,13 @@ fn subject_alt_names(node: NodeId, cluster: &str) -> (String, String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_runs_with_certificates_of_another_authority() {
-    let (uri, dns) = subject_alt_names(NodeId(3), "CLUSTER");
-    assert!(MANUAL.contains(&uri) && MANUAL.contains(&dns));
+    let (uri, dns_name) = subject_alt_names(NodeId(3), "CLUSTER");
+    assert!(MANUAL.contains(&uri) && MANUAL.contains(&dns_name));
 
     let cluster = TestDir::new(3);
     let dir = cluster.path();
-    let name = cluster.identity(Role::Client).unwrap().name();
-    let cluster_id = name.cluster.to_string();
+    let certificate_info = cluster.identity(Role::Client).unwrap().name();
+    let cluster_id = certificate_info.cluster.to_string();
     let authority = ExternalCa::new();
     fs::remove_file(dir.join("ca.key")).unwrap();
     fs::write(dir.join("ca.pem"), &authority.root_pem).unwrap();
@@ -89,8 +89,8 @@ async fn a_cluster_runs_with_certificates_of_another_authority() {
 
     let mut nodes = Vec::new();
     for id in [1, 2, 3].map(NodeId) {
-        let (uri, dns) = subject_alt_names(id, &cluster_id);
-        authority.issue(dir, &format!("node-{id}"), uri, Some(dns));
+        let (uri, dns_name) = subject_alt_names(id, &cluster_id);
+        authority.issue(dir, &format!("node-{id}"), uri, Some(dns_name));
         let settings = cluster.small_settings::<Raft>(id);
         let state = CommandHistory::default();
         let start_future = cluster.start_with(settings, cluster.log_limits(), state);

@@ -107,7 +107,7 @@ fn valid_encodings(first_block: &str, second_block: &str) -> Vec<(&'static str, 
 /// Ways in which one of the blocks is lost or corrupt.
 fn damaged_encodings(first_block: &str, second_block: &str) -> Vec<(&'static str, String)> {
     let begin_line = second_block.lines().next().unwrap();
-    let lines: Vec<_> = second_block.lines().collect();
+    let second_block_lines: Vec<_> = second_block.lines().collect();
     vec![
         (
             "cut short",
@@ -123,7 +123,10 @@ fn damaged_encodings(first_block: &str, second_block: &str) -> Vec<(&'static str
         ),
         (
             "only its data",
-            format!("{first_block}{}", lines[1..lines.len() - 1].join("\n")),
+            format!(
+                "{first_block}{}",
+                second_block_lines[1..second_block_lines.len() - 1].join("\n")
+            ),
         ),
         (
             "a misspelt first line",
@@ -185,15 +188,15 @@ fn a_file_of_two_crls_is_read_completely_or_rejected() {
         pem::encode(&pem::Pem::new("X509 CRL", crl.to_vec())).replace("\r\n", "\n")
     };
     let (first_crl, second_crl) = (crl(), crl());
-    let file = credentials.file("revoked.pem");
-    let load = || credentials.load().unwrap().with_crl_file(&file);
+    let crl_file = credentials.file("revoked.pem");
+    let load = || credentials.load().unwrap().with_crl_file(&crl_file);
     for (case, bytes) in valid_encodings(&first_crl, &second_crl) {
-        fs::write(&file, bytes).unwrap();
+        fs::write(&crl_file, bytes).unwrap();
         let loaded_identity = load().unwrap_or_else(|error| panic!("{case}: {error}"));
         assert_eq!(loaded_identity.revoked().len(), 2, "{case}");
     }
     for (case, text) in damaged_encodings(&first_crl, &second_crl) {
-        fs::write(&file, text).unwrap();
+        fs::write(&crl_file, text).unwrap();
         let error = load().expect_err(case).to_string();
         assert!(error.contains("revoked.pem, line "), "{case}: {error}");
     }
@@ -315,7 +318,7 @@ fn a_certificate_that_no_peer_would_accept_is_rejected_with_its_file_and_dates()
     let credentials = Credentials::new();
     let authority = ClusterCa::load(credentials.dir.path()).unwrap();
     let now = SystemTime::now();
-    for (valid_from, valid_until, expected) in [
+    for (valid_from, valid_until, expected_text) in [
         (now - 9 * DAY, now - 2 * DAY, "issue another"),
         (now + 2 * DAY, now + 9 * DAY, "set the clock"),
         // Both times are usually on today's date.
@@ -331,7 +334,7 @@ fn a_certificate_that_no_peer_would_accept_is_rejected_with_its_file_and_dates()
         assert!(matches!(error, NetError::NotValidNow { .. }), "{error}");
         let error = error.to_string();
         assert!(
-            error.contains("node.pem") && error.contains(expected),
+            error.contains("node.pem") && error.contains(expected_text),
             "{error}"
         );
         assert!(error.contains("valid from 20"), "{error}");
@@ -453,7 +456,7 @@ fn a_new_authority_stays_when_its_key_cannot_be_read() {
 fn a_revoked_key_gets_no_new_certificate() {
     let credentials = Credentials::new();
     let authority = ClusterCa::load(credentials.dir.path()).unwrap();
-    let [leaked_identity, replacement] = [NODE; 2].map(|role| authority.issue(role).unwrap());
+    let [leaked_identity, new_identity] = [NODE; 2].map(|role| authority.issue(role).unwrap());
     let (certificate_file, key_file) = (credentials.file("node.pem"), credentials.file("node.key"));
     let assert_rejected = || {
         let certificate_before = fs::read(&certificate_file).unwrap();
@@ -475,12 +478,12 @@ fn a_revoked_key_gets_no_new_certificate() {
     // `certs --replace` was interrupted before it wrote the new key.
     crl_text.push_str(&fs::read_to_string(&certificate_file).unwrap());
     fs::write(credentials.file("revoked.pem"), &crl_text).unwrap();
-    replacement
+    new_identity
         .save(&certificate_file, &credentials.file("lost.key"))
         .unwrap();
     assert_rejected();
 
-    credentials.save(&replacement);
+    credentials.save(&new_identity);
     authority.renew(&certificate_file, &key_file, DAY).unwrap();
 }
 
@@ -496,10 +499,10 @@ fn a_certificate_is_renewed_for_the_key_that_its_holder_has() {
     credentials.save(&expired_identity);
     assert!(credentials.load().is_err());
     let (certificate_file, key_file) = (credentials.file("node.pem"), credentials.file("node.key"));
-    let name = authority
+    let certificate_info = authority
         .renew(&certificate_file, &key_file, 9 * DAY)
         .unwrap();
-    assert!(name.not_after > now + 8 * DAY);
+    assert!(certificate_info.not_after > now + 8 * DAY);
     let renewed_identity = credentials.load().unwrap();
     assert_eq!(
         (renewed_identity.name().role, renewed_identity.key()),
@@ -517,20 +520,24 @@ fn a_certificate_is_renewed_for_the_key_that_its_holder_has() {
 fn a_certificate_in_one_file_with_its_key_and_others_is_renewed_and_replaced_there() {
     let credentials = Credentials::new();
     let authority = ClusterCa::load(credentials.dir.path()).unwrap();
-    let (file, key_symlink) = (credentials.file("node.pem"), credentials.file("node.key"));
-    let [certificate, key] = [&file, &key_symlink].map(|file| fs::read_to_string(file).unwrap());
+    let (certificate_file, key_symlink) =
+        (credentials.file("node.pem"), credentials.file("node.key"));
+    let [certificate, key] =
+        [&certificate_file, &key_symlink].map(|file| fs::read_to_string(file).unwrap());
     fs::write(
-        &file,
+        &certificate_file,
         format!("{key}{certificate}{}", credentials.new_ca_pem),
     )
     .unwrap();
-    fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
+    fs::set_permissions(&certificate_file, fs::Permissions::from_mode(0o600)).unwrap();
     fs::remove_file(&key_symlink).unwrap();
     symlink("node.pem", &key_symlink).unwrap();
     let original_identity = credentials.load().unwrap();
     assert_eq!(original_identity.chain().len(), 2);
 
-    authority.renew(&file, &key_symlink, 90 * DAY).unwrap();
+    authority
+        .renew(&certificate_file, &key_symlink, 90 * DAY)
+        .unwrap();
     let renewed_identity = credentials.load().unwrap();
     assert_eq!(renewed_identity.key(), original_identity.key());
     assert_ne!(renewed_identity.chain()[0], original_identity.chain()[0]);
@@ -540,15 +547,15 @@ fn a_certificate_in_one_file_with_its_key_and_others_is_renewed_and_replaced_the
     );
 
     // Simulate `cargo xtask certs DIR --replace NAME`.
-    let replacement = authority.issue(NODE).unwrap();
-    credentials.save(&replacement);
-    assert_eq!(credentials.load().unwrap().key(), replacement.key());
+    let new_identity = authority.issue(NODE).unwrap();
+    credentials.save(&new_identity);
+    assert_eq!(credentials.load().unwrap().key(), new_identity.key());
     assert!(key_symlink.is_symlink());
 
     // The symlink dangles until the certificate is written.
-    fs::remove_file(&file).unwrap();
-    credentials.save(&replacement);
-    assert_eq!(credentials.load().unwrap().key(), replacement.key());
+    fs::remove_file(&certificate_file).unwrap();
+    credentials.save(&new_identity);
+    assert_eq!(credentials.load().unwrap().key(), new_identity.key());
 }
 
 /// A node that runs as another user must be able to read the files that root renews.
@@ -556,23 +563,26 @@ fn a_certificate_in_one_file_with_its_key_and_others_is_renewed_and_replaced_the
 fn a_renewed_file_has_the_owner_and_the_mode_of_the_old_one() {
     let credentials = Credentials::new();
     let authority = ClusterCa::load(credentials.dir.path()).unwrap();
-    let (file, key_file) = (credentials.file("node.pem"), credentials.file("node.key"));
-    let file_contents = [&file, &key_file].map(|file| fs::read_to_string(file).unwrap());
-    fs::write(&file, file_contents.concat()).unwrap();
+    let (certificate_file, key_file) = (credentials.file("node.pem"), credentials.file("node.key"));
+    let file_contents =
+        [&certificate_file, &key_file].map(|file| fs::read_to_string(file).unwrap());
+    fs::write(&certificate_file, file_contents.concat()).unwrap();
     // The file's group reads the certificate here, and has the key in the other file.
-    fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
-    for file in [&file, &key_file] {
+    fs::set_permissions(&certificate_file, fs::Permissions::from_mode(0o640)).unwrap();
+    for file in [&certificate_file, &key_file] {
         // Only root can change the owner. For other users it stays the same anyway.
         let _ = chown(file, Some(7), Some(8));
     }
     let permissions = || {
-        [&file, &key_file].map(|file| {
+        [&certificate_file, &key_file].map(|file| {
             let metadata = fs::metadata(file).unwrap();
             (metadata.uid(), metadata.gid(), metadata.mode())
         })
     };
     let permissions_before = permissions();
-    authority.renew(&file, &key_file, 90 * DAY).unwrap();
+    authority
+        .renew(&certificate_file, &key_file, 90 * DAY)
+        .unwrap();
     assert_eq!(permissions(), permissions_before);
     credentials.save(&authority.issue(NODE).unwrap());
     assert_eq!(permissions()[1], permissions_before[1]);
@@ -598,10 +608,10 @@ fn renewal_keeps_the_original_not_before_date() {
     };
     let original_not_before = not_before();
     let (certificate_file, key_file) = (credentials.file("node.pem"), credentials.file("node.key"));
-    let name = authority
+    let certificate_info = authority
         .renew(&certificate_file, &key_file, 90 * DAY)
         .unwrap();
-    assert!(name.not_after > valid_until + 50 * DAY);
+    assert!(certificate_info.not_after > valid_until + 50 * DAY);
     assert_eq!(not_before(), original_not_before);
 }
 

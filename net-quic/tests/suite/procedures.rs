@@ -35,8 +35,8 @@ struct GrownCluster {
 impl GrownCluster {
     /// The only snapshot lists node 1 as the only voter.
     async fn start(world: World, hosted_group: Option<GroupId>) -> Self {
-        let path = world.root().join("cluster");
-        let dir = ClusterDir::open_or_create(&path, &[world.address(NODE_1)]).unwrap();
+        let cluster_path = world.root().join("cluster");
+        let dir = ClusterDir::open_or_create(&cluster_path, &[world.address(NODE_1)]).unwrap();
         let joining_nodes = [2, 3].map(NodeId).map(|id| (id, world.address(id)));
         let dir = dir.with_contacts(joining_nodes);
         let operator = dir
@@ -51,15 +51,17 @@ impl GrownCluster {
         };
         cluster.install(NODE_1, false);
         cluster.write().await;
-        let backup = path.join("backup");
+        let backup_file = cluster_path.join("backup");
         cluster
             .operator
-            .backup(&backup, &Default::default())
+            .backup(&backup_file, &Default::default())
             .await
             .unwrap();
         for (id, address) in joining_nodes {
-            let file = |extension| path.join(format!("node-{id}.{extension}"));
-            let identity = ClusterCa::load(&path).unwrap().issue(Role::Node(id));
+            let file = |extension| cluster_path.join(format!("node-{id}.{extension}"));
+            let identity = ClusterCa::load(&cluster_path)
+                .unwrap()
+                .issue(Role::Node(id));
             identity.unwrap().save(&file("pem"), &file("key")).unwrap();
             let disk = cluster.format(id);
             cluster.install(id, true);
@@ -74,14 +76,15 @@ impl GrownCluster {
     }
 
     /// Only the first start receives the `joins` setting.
-    fn install(&self, id: NodeId, joins: bool) {
-        let (dir, hosted_group, joins) = (self.dir.clone(), self.hosted_group, Cell::new(joins));
+    fn install(&self, id: NodeId, is_joining: bool) {
+        let (dir, hosted_group, is_joining) =
+            (self.dir.clone(), self.hosted_group, Cell::new(is_joining));
         self.world.install(id, async move |process| {
             let (listen, limits) = (Some(process.world().address(id)), dir.log_limits());
             let Some(group) = hosted_group else {
                 let mut settings = dir.settings::<Raft>(id)?;
                 settings.listen = listen;
-                if joins.take() {
+                if is_joining.take() {
                     settings.joins = Joins::New;
                 }
                 let mut node = dir
@@ -93,7 +96,7 @@ impl GrownCluster {
             settings.listen = listen;
             let host = dir.start_host(settings).await?;
             let mut settings = ReplicaSettings::<Raft>::new(group, [NODE_1]);
-            settings.joins = joins.take();
+            settings.joins = is_joining.take();
             let mut replica = host
                 .start_replica(settings, limits, KeyValue::default())
                 .await?;
@@ -204,7 +207,7 @@ fn a_readmitted_initial_member_does_not_lead_alone_from_an_old_snapshot() {
         Some(NodeBug::UnnamedGroupZero)
     ));
     assert_eq!(
-        HOSTED_GROUP_CASES.map(|hosted_case| check_serves(hosted_case, None)),
+        HOSTED_GROUP_CASES.map(|hosted_group| check_serves(hosted_group, None)),
         [false; 3]
     );
 }
@@ -237,7 +240,7 @@ fn a_blank_initial_member_does_not_serve_beside_later_members() {
         (true, true)
     );
     assert_eq!(
-        HOSTED_GROUP_CASES.map(|hosted_case| check_serves(hosted_case, None)),
+        HOSTED_GROUP_CASES.map(|hosted_group| check_serves(hosted_group, None)),
         [(false, false); 3]
     );
 }
@@ -277,8 +280,8 @@ fn a_change_that_is_already_made_succeeds() {
         let id = NodeId(3);
         let (_, disk) = wal::whose(&cluster.dir.data(id)).unwrap();
         let new_member = member(id, disk, world.address(id));
-        for change in [Change::Readmit, Change::Add, Change::AddVoter] {
-            assert!(!cluster.ensure(change(new_member.clone())).await);
+        for make_change in [Change::Readmit, Change::Add, Change::AddVoter] {
+            assert!(!cluster.ensure(make_change(new_member.clone())).await);
         }
         let add_with_other_disk = Change::Add(member(id, DiskId(7), world.address(id)));
         let result = cluster

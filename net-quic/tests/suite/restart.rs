@@ -17,8 +17,8 @@ fn a_peer_learns_of_a_restart_immediately() {
         settings.limits.idle_timeout = Duration::from_secs(3600);
         settings
     };
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let second_runtime = tokio::runtime::Runtime::new().unwrap();
+    let first_boot_runtime = tokio::runtime::Runtime::new().unwrap();
+    let second_boot_runtime = tokio::runtime::Runtime::new().unwrap();
     let observer_runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -27,19 +27,19 @@ fn a_peer_learns_of_a_restart_immediately() {
     let mut node_1 = observer_runtime.block_on(async { start(settings(1, 1)) });
     let first_boot_config = settings(2, 1);
     let identity = first_boot_config.identity.clone();
-    let node_2 = runtime.block_on(async { start(first_boot_config) });
+    let node_2 = first_boot_runtime.block_on(async { start(first_boot_config) });
     exchange_addresses(&[&node_1, &node_2]);
     observer_runtime.block_on(node_1.wait_for_connection(2));
     let address = node_2.address;
 
     // Drop its tasks before it can close its connections.
-    runtime.shutdown_timeout(WAIT_LIMIT);
+    first_boot_runtime.shutdown_timeout(WAIT_LIMIT);
     drop(node_2);
 
     let mut second_boot_config = config(identity, 2, 2);
     second_boot_config.address = address;
     second_boot_config.limits.idle_timeout = Duration::from_secs(3600);
-    let mut node_2 = second_runtime.block_on(async { start(second_boot_config) });
+    let mut node_2 = second_boot_runtime.block_on(async { start(second_boot_config) });
     observer_runtime.block_on(async {
         // A protocol sends heartbeats all the time, and the next one reaches the restarted node.
         let detection = tokio::time::timeout(WAIT_LIMIT, async {

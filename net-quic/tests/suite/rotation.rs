@@ -90,8 +90,8 @@ fn a_client_continues_with_another_certificate_when_its_first_one_expires() {
             ca.issue(Role::Operator),
             generate_ca().issue(Role::Operator),
         ] {
-            let rejection = client.reload(&other_identity.unwrap());
-            assert!(matches!(rejection, Err(NetError::WrongIdentity { .. })));
+            let reload_result = client.reload(&other_identity.unwrap());
+            assert!(matches!(reload_result, Err(NetError::WrongIdentity { .. })));
         }
         client.reload(&ca.issue(Role::Client).unwrap()).unwrap();
         call().await;
@@ -135,12 +135,22 @@ async fn rotation_of_the_authority_loses_no_connection_and_ends_the_old_certific
         }
         let (connections_before, started_at) =
             (node_1.count(Counter::PeersConnected), Instant::now());
-        let mut number = 0;
+        let mut beat_number = 0;
         while node_1.count(Counter::PeersConnected) < connections_before + 2 {
             assert!(started_at.elapsed() < WAIT_LIMIT, "it is never replaced");
-            number += 1;
-            node_2.send(1, Message::Beat { number });
-            assert_eq!(node_1.receive().await.1, Message::Beat { number });
+            beat_number += 1;
+            node_2.send(
+                1,
+                Message::Beat {
+                    number: beat_number,
+                },
+            );
+            assert_eq!(
+                node_1.receive().await.1,
+                Message::Beat {
+                    number: beat_number
+                }
+            );
             // Leave CPU time to other tests.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -168,7 +178,7 @@ async fn a_client_rejects_a_node_that_any_of_its_lists_names() {
     let ca = generate_ca();
     let (stolen_identity, other_identity) = (node_identity(&ca, 3), node_identity(&ca, 2));
     let crls = [&other_identity, &stolen_identity]
-        .map(|revoked| ca.revoke(&[&revoked.chain()[0]]).unwrap());
+        .map(|identity| ca.revoke(&[&identity.chain()[0]]).unwrap());
     let impostor = start(config(stolen_identity, 3, 1));
     impostor.endpoint.serve(Echo, String::new);
     let identity_without_crls = ca.issue(Role::Client).unwrap();

@@ -80,16 +80,16 @@ fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
         assert!(expired_result.is_err(), "{expired_result:?}");
 
         // The programs now configure another limit.
-        let newcomer = join(WAIT_LIMIT).await.unwrap();
+        let joined_node = join(WAIT_LIMIT).await.unwrap();
         let last_applied = initial_member.progress().applied;
         until("the new node has it all", || {
-            newcomer.progress().applied >= last_applied
+            joined_node.progress().applied >= last_applied
         })
         .await;
         assert_eq!(joiner_state.commands(), ["first"]);
         let stored_limit = fs::read_to_string(cluster.data(node_2).join("sessions"));
         assert_eq!(stored_limit.unwrap(), "2 2\n");
-        newcomer.shutdown().await.unwrap();
+        joined_node.shutdown().await.unwrap();
         initial_member.shutdown().await.unwrap();
 
         let survivor = Survivor::read::<Raft>(&cluster.data(node_1)).unwrap();

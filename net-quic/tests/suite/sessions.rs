@@ -48,9 +48,12 @@ async fn repeat_retries_a_call_that_was_dropped_unpolled() {
         echo_response(2, "two")
     );
 
-    let sessions = client.session_pool(WAIT_LIMIT);
-    assert_eq!(sessions.call("one").await.unwrap(), echo_response(1, "one"));
-    let mut session = sessions.session().await.unwrap();
+    let session_pool = client.session_pool(WAIT_LIMIT);
+    assert_eq!(
+        session_pool.call("one").await.unwrap(),
+        echo_response(1, "one")
+    );
+    let mut session = session_pool.session().await.unwrap();
     drop(session.call("two"));
     assert_eq!(
         session.repeat("two").await.unwrap(),
@@ -58,7 +61,7 @@ async fn repeat_retries_a_call_that_was_dropped_unpolled() {
     );
     drop(session);
     // The last call of this session was another caller's.
-    let mut session = sessions.session().await.unwrap();
+    let mut session = session_pool.session().await.unwrap();
     assert_eq!(
         session.repeat("three").await.unwrap(),
         echo_response(3, "three")
@@ -99,10 +102,10 @@ fn one_call_of_a_pool_has_a_deadline_of_its_own() {
             }
         }
         let (_node_1, client) = start_node_and_client(SilentGateway);
-        let sessions = client.session_pool(Duration::MAX);
+        let session_pool = client.session_pool(Duration::MAX);
         // Open the session first, because connecting takes time too.
-        drop(sessions.session().await.unwrap());
-        let call = sessions.call_within("one", Duration::from_millis(500));
+        drop(session_pool.session().await.unwrap());
+        let call = session_pool.call_within("one", Duration::from_millis(500));
         assert!(matches!(call.await, Err(SessionError::Unknown)));
     });
 }
@@ -158,10 +161,10 @@ fn all_steps_of_a_pooled_call_have_one_deadline() {
         }
         let (_node_1, client) = start_node_and_client(ExpiringGateway);
         let options = SessionOptions::new(TIMEOUT).with_attempt(TIMEOUT);
-        let sessions = client.session_pool_with(options);
+        let session_pool = client.session_pool_with(options);
         tokio::select! {
             biased;
-            call_result = sessions.call("a command") => assert!(call_result.is_err()),
+            call_result = session_pool.call("a command") => assert!(call_result.is_err()),
             () = sleep(2 * TIMEOUT) => panic!("the call exceeded its deadline"),
         }
     });

@@ -65,8 +65,8 @@ fn a_seed_replays_exactly_whether_or_not_it_is_traced() {
 /// Writes two files, of which only `synced_file` is made durable. Then injects `fault` and returns both.
 fn files_after_fault(seed: u64, fault: Fault) -> [Option<Vec<u8>>; 2] {
     Simulation::new(seed).check(async move |world| {
-        world.install(MACHINE, async |node| {
-            let (files, root) = (platform::files(), node.world().root());
+        world.install(MACHINE, async |process| {
+            let (files, root) = (platform::files(), process.world().root());
             let synced_file = files.create(&root.join("synced"))?;
             synced_file.write_at(&[1; 1024], 0)?;
             synced_file.sync()?;
@@ -169,7 +169,7 @@ fn a_run_reports_why_it_cannot_continue() {
 
 #[test]
 fn a_fault_excuses_only_the_exit_that_it_explains() {
-    let run = |is_related| {
+    let run_simulation = |is_error_from_fault| {
         let outcome = Simulation::new(1).run(async move |world| {
             let target = Target::Node(MACHINE);
             world.inject(&Fault::Eio(target));
@@ -178,14 +178,14 @@ fn a_fault_excuses_only_the_exit_that_it_explains() {
                 by: TIMEOUT,
                 behind: false,
             });
-            world.install(MACHINE, async move |node| {
+            world.install(MACHINE, async move |process| {
                 let create = |_| {
                     platform::files()
-                        .create(&node.world().root().join("file"))
+                        .create(&process.world().root().join("file"))
                         .err()
                 };
                 match (0..1000).find_map(create) {
-                    Some(error) if is_related => Err(error.into()),
+                    Some(error) if is_error_from_fault => Err(error.into()),
                     _ => Err("another reason".into()),
                 }
             });
@@ -193,8 +193,8 @@ fn a_fault_excuses_only_the_exit_that_it_explains() {
         });
         outcome.result
     };
-    run(true).unwrap();
-    assert!(matches!(run(false), Err(Failure::Exited { .. })));
+    run_simulation(true).unwrap();
+    assert!(matches!(run_simulation(false), Err(Failure::Exited { .. })));
 }
 
 struct PanicsAtCommand;
@@ -229,7 +229,7 @@ fn a_panic_in_the_application_fails_the_run_with_its_message() {
 
 #[test]
 fn a_node_saves_the_disks_of_its_peers_once_its_own_disk_has_room_again() {
-    let run = |seed, is_host| {
+    let run_simulation = |seed, is_host| {
         Simulation::new(seed).traced(true).run(async move |world| {
             let nodes = [NodeId(1), NodeId(2)];
             let addresses = nodes.map(|node| world.address(node));
@@ -270,7 +270,7 @@ fn a_node_saves_the_disks_of_its_peers_once_its_own_disk_has_room_again() {
     for is_host in [false, true] {
         // Half of the seeds leave a little room on the full disk.
         let seeds_with_failed_write = (1..=64).filter(|seed| {
-            let outcome = run(*seed, is_host);
+            let outcome = run_simulation(*seed, is_host);
             outcome.result.unwrap();
             outcome
                 .trace

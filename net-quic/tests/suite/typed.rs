@@ -49,7 +49,10 @@ async fn concurrent_commands_get_distinct_indexes_that_survive_a_restart() {
     }
     let mut indexes = calls.join_all().await;
     indexes.sort_unstable();
-    assert!(indexes.is_sorted_by(|a, b| a < b), "{indexes:?}");
+    assert!(
+        indexes.is_sorted_by(|earlier, later| earlier < later),
+        "{indexes:?}"
+    );
 
     cluster.stop(NodeId(1)).await;
     cluster.run(NodeId(1)).await;

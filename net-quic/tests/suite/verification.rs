@@ -37,7 +37,7 @@ fn write_pem(file: &Path, label: &str, der: &[u8]) {
 type ParamsEdit = fn(&mut CertificateParams, &mut CertificateParams);
 
 /// Node 1's identity from an external CA.
-fn external_identity(edit: ParamsEdit) -> Identity {
+fn external_identity(edit_params: ParamsEdit) -> Identity {
     let (mut ca_params, mut leaf_params) =
         (CertificateParams::default(), CertificateParams::default());
     ca_params
@@ -45,13 +45,13 @@ fn external_identity(edit: ParamsEdit) -> Identity {
         .push(DnType::CommonName, "root");
     ca_params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let uri = format!("consensus://{CLUSTER}/node/1");
-    let dns = format!("n1.{CLUSTER}.consensus.invalid");
+    let dns_name = format!("n1.{CLUSTER}.consensus.invalid");
     leaf_params.subject_alt_names = vec![
         SanType::URI(uri.try_into().unwrap()),
-        SanType::DnsName(dns.try_into().unwrap()),
+        SanType::DnsName(dns_name.try_into().unwrap()),
     ];
     leaf_params.extended_key_usages = vec![Usage::ServerAuth, Usage::ClientAuth];
-    edit(&mut ca_params, &mut leaf_params);
+    edit_params(&mut ca_params, &mut leaf_params);
     let [ca_key, key] = [(); 2].map(|()| KeyPair::generate().unwrap());
     let certificate = leaf_params.signed_by(&key, &Issuer::from_params(&ca_params, &ca_key));
     let root = ca_params.self_signed(&ca_key).unwrap().into();
@@ -84,7 +84,7 @@ async fn a_certificate_that_peers_reject_is_neither_loaded_nor_reloaded() {
             excluded_subtrees: Vec::new(),
         });
     };
-    for (identity, cause) in [
+    for (identity, expected_cause) in [
         (
             external_identity(|_, leaf| leaf.subject_alt_names.truncate(1)),
             "lacks the DNS name n1.",
@@ -110,23 +110,23 @@ async fn a_certificate_that_peers_reject_is_neither_loaded_nor_reloaded() {
         let error = save_and_load(&directory, &identity)
             .unwrap_err()
             .to_string();
-        assert!(error.contains(cause), "{error}");
+        assert!(error.contains(expected_cause), "{error}");
         assert!(error.contains("node.pem"), "{error}");
         let error = node_1.endpoint.reload(&identity).unwrap_err().to_string();
-        assert!(error.contains(cause), "{error}");
+        assert!(error.contains(expected_cause), "{error}");
     }
 }
 
 #[test]
 fn a_revocation_list_that_breaks_handshakes_is_not_loaded() {
     let (directory, ca) = (TempDir::new().unwrap(), generate_ca());
-    let (identity, file) = (
+    let (identity, crl_file) = (
         ca.issue(NODE_1).unwrap(),
         directory.path().join("revoked.pem"),
     );
     let load = |der: &[u8]| {
-        write_pem(&file, "X509 CRL", der);
-        identity.clone().with_crl_file(&file)
+        write_pem(&crl_file, "X509 CRL", der);
+        identity.clone().with_crl_file(&crl_file)
     };
     let mut crl = ca.revoke(&[]).unwrap().to_vec();
     load(&crl).unwrap();

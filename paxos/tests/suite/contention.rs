@@ -34,7 +34,7 @@ const UNCONTENDED: Load = Load {
     has_new_keys: false,
 };
 
-/// The totals of [`WRITES`] writes after a warm-up.
+/// The totals of [`MEASURED_WRITES`] writes after a warm-up.
 #[derive(Debug)]
 struct Measurement {
     round_trips: f64,
@@ -44,7 +44,7 @@ struct Measurement {
 }
 
 const WARM_UP_WRITES: u64 = 16;
-const WRITES: u64 = 120;
+const MEASURED_WRITES: u64 = 120;
 
 fn measure(load: Load) -> Measurement {
     let options = Options {
@@ -68,7 +68,7 @@ fn measure(load: Load) -> Measurement {
     let (mut call_count, mut completed_count) = (0_u64, 0);
     let mut writes_by_client = vec![0.0; load.proposers];
     let mut measurement_start = (world.now(), world.counts());
-    while completed_count < WARM_UP_WRITES + WRITES {
+    while completed_count < WARM_UP_WRITES + MEASURED_WRITES {
         assert!(
             world.next().unwrap() < Time::ZERO + 10_000 * load.round_trip,
             "{load:?}"
@@ -106,7 +106,8 @@ fn measure(load: Load) -> Measurement {
             .now()
             .since(measurement_start.0)
             .div_duration_f64(load.round_trip),
-        fairness: (WRITES * WRITES) as f64 / (client_count as f64 * sum_of_squares),
+        fairness: (MEASURED_WRITES * MEASURED_WRITES) as f64
+            / (client_count as f64 * sum_of_squares),
         counts: world.counts().since(measurement_start.1),
     }
 }
@@ -115,18 +116,18 @@ fn measure(load: Load) -> Measurement {
 #[test]
 fn proposers_that_take_turns_keep_most_of_the_goodput_and_share_it_fairly() {
     let mut failures = Vec::new();
-    for (millis, jitter_percent) in [(10, 1), (10, 20), (100, 0), (100, 2)] {
+    for (round_trip_ms, jitter_percent) in [(10, 1), (10, 20), (100, 0), (100, 2)] {
         let uncontended_load = Load {
-            round_trip: Duration::from_millis(millis),
+            round_trip: Duration::from_millis(round_trip_ms),
             jitter_percent,
             ..UNCONTENDED
         };
         let baseline_round_trips = measure(uncontended_load).round_trips;
         for backoff in [Options::default().backoff, Backoff::STICKY] {
-            for proposers in [2, 3, 8] {
+            for proposer_count in [2, 3, 8] {
                 let load = Load {
                     backoff,
-                    proposers,
+                    proposers: proposer_count,
                     ..uncontended_load
                 };
                 let Measurement {
@@ -134,9 +135,9 @@ fn proposers_that_take_turns_keep_most_of_the_goodput_and_share_it_fairly() {
                     fairness,
                     ..
                 } = measure(load);
-                let goodput = baseline_round_trips / round_trips;
-                println!("{load:?}: goodput {goodput:.2}, fairness {fairness:.2}");
-                if goodput < 0.6 || fairness < 0.9 {
+                let relative_goodput = baseline_round_trips / round_trips;
+                println!("{load:?}: goodput {relative_goodput:.2}, fairness {fairness:.2}");
+                if relative_goodput < 0.6 || fairness < 0.9 {
                     failures.push(load);
                 }
             }
@@ -147,7 +148,7 @@ fn proposers_that_take_turns_keep_most_of_the_goodput_and_share_it_fairly() {
 
 #[test]
 fn a_write_costs_its_phases_and_one_copy_of_the_value_per_peer() {
-    for nodes in [3, 5, 7] {
+    for node_count in [3, 5, 7] {
         for (backoff, has_new_keys, phase_count) in [
             (Backoff::TURNS, false, 2),
             (Backoff::TURNS, true, 2),
@@ -156,7 +157,7 @@ fn a_write_costs_its_phases_and_one_copy_of_the_value_per_peer() {
         ] {
             let load = Load {
                 backoff,
-                nodes,
+                nodes: node_count,
                 has_new_keys,
                 ..UNCONTENDED
             };
@@ -165,18 +166,18 @@ fn a_write_costs_its_phases_and_one_copy_of_the_value_per_peer() {
                 counts,
                 ..
             } = measure(load);
-            let peer_count = u64::from(nodes) - 1;
+            let peer_count = u64::from(node_count) - 1;
             assert!(
-                round_trips < 1.05 * (phase_count * WRITES) as f64,
+                round_trips < 1.05 * (phase_count * MEASURED_WRITES) as f64,
                 "{load:?}: {round_trips}"
             );
             assert_eq!(
                 counts.messages,
-                (2 * phase_count + 1) * peer_count * WRITES,
+                (2 * phase_count + 1) * peer_count * MEASURED_WRITES,
                 "{load:?}"
             );
             let value_copies =
-                counts.bytes as f64 / (peer_count * WRITES * VALUE_BYTES as u64) as f64;
+                counts.bytes as f64 / (peer_count * MEASURED_WRITES * VALUE_BYTES as u64) as f64;
             assert!(value_copies < 1.15, "{load:?}: {value_copies}");
         }
     }

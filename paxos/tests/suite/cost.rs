@@ -40,10 +40,10 @@ fn measure_decision(node_count: usize, options: Options) -> Decision {
 /// one delay and N−1 messages more until all nodes know.
 #[test]
 fn one_command_takes_two_round_trips() {
-    for nodes in [3, 5, 7] {
-        let member_count = nodes as u64;
-        let decision = measure_decision(nodes, Options::default());
-        println!("{nodes} nodes: {decision:?}");
+    for node_count in [3, 5, 7] {
+        let member_count = node_count as u64;
+        let decision = measure_decision(node_count, Options::default());
+        println!("{node_count} nodes: {decision:?}");
         assert_eq!(decision.asked.latency, Duration::from_millis(4));
         assert_eq!(decision.asked.messages, 4 * (member_count - 1));
         assert_eq!(decision.asked.sequential_writes, 2);
@@ -57,10 +57,10 @@ fn one_command_takes_two_round_trips() {
 /// Thrifty: 4(Q−1) messages.
 #[test]
 fn a_thrifty_proposer_asks_a_quorum() {
-    for nodes in [3, 5, 7] {
-        let quorum_size = nodes as u64 / 2 + 1;
+    for node_count in [3, 5, 7] {
+        let quorum_size = node_count as u64 / 2 + 1;
         let decision = measure_decision(
-            nodes,
+            node_count,
             Options {
                 thrifty: true,
                 ..Options::default()
@@ -120,27 +120,29 @@ fn run_duels(backoff: Backoff, proposer_count: usize) -> (usize, f64) {
 /// leaves none.
 #[test]
 fn backoff_prevents_the_livelock_of_immediate_retries() {
-    let exponential = Backoff::Exponential {
+    let exponential_backoff = Backoff::Exponential {
         base: Duration::from_millis(1),
         cap: Duration::from_millis(64),
     };
-    let mut previous_undecided = 0;
-    for proposers in [2, 3, 5, 7] {
-        let (undecided_without_backoff, attempts) = run_duels(Backoff::None, proposers);
-        let (undecided_with_backoff, backoff_attempts) = run_duels(exponential, proposers);
+    let mut previous_undecided_count = 0;
+    for proposer_count in [2, 3, 5, 7] {
+        let (undecided_without_backoff, attempts_without_backoff) =
+            run_duels(Backoff::None, proposer_count);
+        let (undecided_with_backoff, attempts_with_backoff) =
+            run_duels(exponential_backoff, proposer_count);
         println!(
-            "{proposers} proposers: {undecided_without_backoff} of 60 undecided after {attempts:.1} attempts; with back-off {undecided_with_backoff} after {backoff_attempts:.1}"
+            "{proposer_count} proposers: {undecided_without_backoff} of 60 undecided after {attempts_without_backoff:.1} attempts; with back-off {undecided_with_backoff} after {attempts_with_backoff:.1}"
         );
         assert_eq!(undecided_with_backoff, 0);
         assert!(
-            undecided_without_backoff >= previous_undecided,
+            undecided_without_backoff >= previous_undecided_count,
             "more proposers must not help"
         );
-        previous_undecided = undecided_without_backoff;
+        previous_undecided_count = undecided_without_backoff;
     }
     assert!(
-        previous_undecided > 30,
+        previous_undecided_count > 30,
         "immediate retries decided {} of 60",
-        60 - previous_undecided
+        60 - previous_undecided_count
     );
 }

@@ -41,7 +41,7 @@ fn small_state_options() -> Options {
 
 fn is_chosen(state: &State<Paxos>, value: &str) -> bool {
     state.told().any(|(_, event)| {
-        matches!(event, Event::Chosen { value: chosen, .. } if *chosen == value.as_bytes())
+        matches!(event, Event::Chosen { value: chosen_value, .. } if *chosen_value == value.as_bytes())
     })
 }
 
@@ -185,18 +185,18 @@ mod planted {
 
     #[track_caller]
     fn assert_bug_found(
-        fault: PlantedBug,
+        bug: PlantedBug,
         options: Options,
         bounds: Bounds,
         requests: &[Vec<Request>],
     ) {
         let options = Options {
-            fault: Some(fault),
+            fault: Some(bug),
             ..options
         };
         let report = explore(&options, bounds, requests);
-        eprintln!("{fault:?}: {report}");
-        assert!(report.counterexample.is_some(), "{fault:?}: {report}");
+        eprintln!("{bug:?}: {report}");
+        assert!(report.counterexample.is_some(), "{bug:?}: {report}");
     }
 
     const ONE_CRASH_BOUNDS: Bounds = Bounds {

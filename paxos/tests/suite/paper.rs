@@ -375,11 +375,11 @@ fn run_duel(backoff: Backoff, max_rounds: usize) -> Option<usize> {
             return Some(round);
         }
     }
-    let preemptions = [1, 2]
+    let preemption_counts = [1, 2]
         .map(|node| consensus_core::Protocol::status(&cluster[node].protocol).preempted as usize);
     assert!(
-        preemptions[0] + preemptions[1] >= max_rounds - 2,
-        "every loss is counted: {preemptions:?}"
+        preemption_counts[0] + preemption_counts[1] >= max_rounds - 2,
+        "every loss is counted: {preemption_counts:?}"
     );
     None
 }
@@ -420,10 +420,10 @@ fn px_11_a_later_proposer_completes_the_chosen_value() {
 #[test]
 fn px_14_quorums_that_need_not_meet_are_rejected() {
     let members = Members::new((1..=4).map(NodeId)).expect("distinct");
-    let config = |phase1, phase2| {
+    let config = |phase1_size, phase2_size| {
         let options = Options {
-            phase1: Some(phase1),
-            phase2: Some(phase2),
+            phase1: Some(phase1_size),
+            phase2: Some(phase2_size),
             ..Options::default()
         };
         Config::new(NodeId(1), members.clone(), options)

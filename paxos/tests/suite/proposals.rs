@@ -55,16 +55,16 @@ fn a_lossy_network_only_delays() {
 }
 
 /// How often node 1 retransmits within ten seconds without a response.
-fn count_retransmissions(cluster: &mut Cluster, timer: fn(u64) -> Timer) -> u32 {
-    let (mut elapsed, mut retransmissions) = (Duration::ZERO, 0);
+fn count_retransmissions(cluster: &mut Cluster, make_timer: fn(u64) -> Timer) -> u32 {
+    let (mut elapsed, mut retransmission_count) = (Duration::ZERO, 0);
     loop {
         let timeout = cluster[1].timers.values().next();
         elapsed += *timeout.expect("it waits for responses").start();
         if elapsed > Duration::from_secs(10) {
-            return retransmissions;
+            return retransmission_count;
         }
-        assert!(cluster.fire_timer(1, timer));
-        retransmissions += 1;
+        assert!(cluster.fire_timer(1, make_timer));
+        retransmission_count += 1;
     }
 }
 
@@ -205,15 +205,15 @@ fn too_many_proposals_and_version_zero_are_rejected() {
         },
     );
     cluster.propose(1, "x");
-    let reject = |reason| move |token| Event::Rejected { token, reason };
+    let make_rejection = |reason| move |token| Event::Rejected { token, reason };
     let token = cluster.read(1);
     assert_eq!(
         cluster.event_for(1, token),
-        Some(&reject(Reason::Busy)(token))
+        Some(&make_rejection(Reason::Busy)(token))
     );
     let token = cluster.propose_version(1, 0, "x");
-    let expected = reject(Reason::NoSuchVersion)(token);
-    assert_eq!(cluster.event_for(1, token), Some(&expected));
+    let expected_event = make_rejection(Reason::NoSuchVersion)(token);
+    assert_eq!(cluster.event_for(1, token), Some(&expected_event));
 }
 
 /// Learners other than the proposer report the choice once each.
@@ -228,7 +228,7 @@ fn learners_report_a_chosen_value_once() {
         value: Some(bytes("x")),
     };
     cluster.receive(1, 2, duplicate);
-    let expected = Event::Chosen {
+    let expected_event = Event::Chosen {
         token: None,
         instance: Instance {
             key: bytes("k"),
@@ -237,6 +237,6 @@ fn learners_report_a_chosen_value_once() {
         value: bytes("x"),
     };
     for node in [2, 3] {
-        assert_eq!(cluster[node].events, std::slice::from_ref(&expected));
+        assert_eq!(cluster[node].events, std::slice::from_ref(&expected_event));
     }
 }

@@ -11,8 +11,8 @@ use std::collections::VecDeque;
 /// A disk whose writes are durable immediately.
 #[derive(Default)]
 struct Log {
-    records: VecDeque<(Lsn, usize)>,
-    bytes: usize,
+    record_sizes: VecDeque<(Lsn, usize)>,
+    total_bytes: usize,
     released_lsn: Lsn,
 }
 
@@ -20,16 +20,16 @@ impl Log {
     fn write(&mut self, lsn: Lsn, record: &Record) {
         let mut bytes = Vec::new();
         record.encode(&mut bytes);
-        self.bytes += bytes.len();
-        self.records.push_back((lsn, bytes.len()));
+        self.total_bytes += bytes.len();
+        self.record_sizes.push_back((lsn, bytes.len()));
     }
 
     fn delete_released(&mut self) {
-        while let Some((_, bytes)) = self
-            .records
+        while let Some((_, record_bytes)) = self
+            .record_sizes
             .pop_front_if(|(lsn, _)| *lsn < self.released_lsn)
         {
-            self.bytes -= bytes;
+            self.total_bytes -= record_bytes;
         }
     }
 }
@@ -83,7 +83,7 @@ impl Node {
 /// MiB.
 #[test]
 fn a_steady_writer_does_not_outrun_the_pass_over_cold_keys() {
-    const KEYS: u64 = 60_000;
+    const COLD_KEY_COUNT: u64 = 60_000;
     let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes");
     let config = Config::new(NodeId(2), members, Options::default()).expect("defaults fit");
     let mut node = Node {
@@ -92,24 +92,24 @@ fn a_steady_writer_does_not_outrun_the_pass_over_cold_keys() {
         log: Log::default(),
     };
     let (cold_value, hot_value) = (Bytes::from(vec![1; 150]), Bytes::from(vec![2; 1_000]));
-    (1..=KEYS).for_each(|key| node.accept(key, 1, &cold_value));
-    let live_bytes = node.log.bytes;
-    let (mut reclaim_request, mut pass_count, mut peak_log_bytes) = (None, 0, 0);
+    (1..=COLD_KEY_COUNT).for_each(|key| node.accept(key, 1, &cold_value));
+    let live_bytes = node.log.total_bytes;
+    let (mut reclaim_before_lsn, mut pass_count, mut peak_log_bytes) = (None, 0, 0);
     for version in 1..=60_000 {
         // The two hot keys are the lowest and the highest.
-        node.accept(version % 2 * (KEYS + 1), version, &hot_value);
-        peak_log_bytes = peak_log_bytes.max(node.log.bytes);
+        node.accept(version % 2 * (COLD_KEY_COUNT + 1), version, &hot_value);
+        peak_log_bytes = peak_log_bytes.max(node.log.total_bytes);
         if version % 1_000 > 0 {
             continue;
         }
-        if reclaim_request.is_none() && node.log.bytes > 2 * live_bytes {
-            reclaim_request = Some(node.stepper.durable().next());
+        if reclaim_before_lsn.is_none() && node.log.total_bytes > 2 * live_bytes {
+            reclaim_before_lsn = Some(node.stepper.durable().next());
         }
-        if let Some(before_lsn) = reclaim_request {
+        if let Some(before_lsn) = reclaim_before_lsn {
             node.input(Input::Reclaim(before_lsn));
-            peak_log_bytes = peak_log_bytes.max(node.log.bytes);
+            peak_log_bytes = peak_log_bytes.max(node.log.total_bytes);
             if node.log.released_lsn >= before_lsn {
-                (reclaim_request, pass_count) = (None, pass_count + 1);
+                (reclaim_before_lsn, pass_count) = (None, pass_count + 1);
             }
         }
     }

@@ -78,9 +78,9 @@ fn a_read_waits_for_a_living_proposer() {
     cluster.deliver(1, 2, "Prepare");
     cluster.deliver(2, 1, "Promise");
     let token = cluster.read(3);
-    for from in [1, 2] {
-        cluster.deliver(3, from, "Query");
-        cluster.deliver(from, 3, "Report");
+    for acceptor in [1, 2] {
+        cluster.deliver(3, acceptor, "Query");
+        cluster.deliver(acceptor, 3, "Report");
     }
     assert_eq!(cluster.event_for(3, token), None);
     cluster.settle();
@@ -241,7 +241,7 @@ fn a_reclaimed_log_recovers_to_the_same_state() {
 /// The log grows during a pass, and each time asks to reclaim more. Registers visited earlier have
 /// not been rewritten up to the new limit.
 #[test]
-fn a_pass_that_is_asked_for_more_midway_releases_only_its_original_range() {
+fn a_reclaim_pass_keeps_its_original_limit_when_the_limit_is_raised() {
     let options = paxos::Options {
         reclaim_step: 1,
         ..paxos::Options::default()
@@ -401,7 +401,7 @@ fn messages_and_records_survive_the_wire() {
         ballot: ballot(u64::MAX, u16::MAX),
         value: bytes("value"),
     };
-    let read = paxos::ReadId {
+    let read_id = paxos::ReadId {
         boot: consensus_core::Boot(u32::MAX),
         number: 300,
         round: 1,
@@ -423,7 +423,10 @@ fn messages_and_records_survive_the_wire() {
             instance: instance(),
             by: Version(u64::MAX),
         },
-        Message::Query { key: key(), read },
+        Message::Query {
+            key: key(),
+            read: read_id,
+        },
     ];
     for value in [None, Some(bytes("")), Some(bytes("v"))] {
         messages.push(Message::Chosen {
@@ -435,7 +438,7 @@ fn messages_and_records_survive_the_wire() {
     for (accepted, chosen) in [(None, false), (Some((Version(3), acceptance())), true)] {
         messages.push(Message::Report {
             key: key(),
-            read,
+            read: read_id,
             version: Version(4),
             accepted,
             chosen,

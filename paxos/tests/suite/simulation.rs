@@ -10,10 +10,10 @@ fn options_that_do_not_fit_are_reported() {
         nodes: Some(4),
         ..Settings::default()
     };
-    let adjust = |options: &mut paxos::Options| {
+    let adjust_options = |options: &mut paxos::Options| {
         (options.phase1, options.phase2) = (Some(2), Some(2));
     };
-    let violation = run_with::<Paxos>(1, &settings, &adjust, None).violation;
+    let violation = run_with::<Paxos>(1, &settings, &adjust_options, None).violation;
     assert_eq!(
         violation.map(|violation| violation.property),
         Some("configuration")
@@ -30,8 +30,8 @@ mod planted {
     use paxos::PlantedBug;
 
     /// How many seeds each planted bug may survive, under which faults.
-    fn seed_budget(fault: PlantedBug) -> (u64, Settings) {
-        let seed_count = match fault {
+    fn seed_budget(bug: PlantedBug) -> (u64, Settings) {
+        let seed_count = match bug {
             PlantedBug::PromiseBeforeDisk | PlantedBug::WrongEarly | PlantedBug::ReadUnchosen => 20,
             PlantedBug::AcceptedBeforeDisk => 50,
             PlantedBug::LearnerMixesBallots
@@ -53,9 +53,9 @@ mod planted {
         (seed_count, Settings::default())
     }
 
-    fn plant(fault: PlantedBug, options: &mut paxos::Options) {
-        options.fault = Some(fault);
-        if fault == PlantedBug::BallotReused {
+    fn plant(bug: PlantedBug, options: &mut paxos::Options) {
+        options.fault = Some(bug);
+        if bug == PlantedBug::BallotReused {
             // Phase 1 then ends before the local sync, and instances stay open for long.
             (options.phase1, options.phase2, options.thrifty) = (Some(1), Some(3), false);
         }
@@ -67,9 +67,9 @@ mod planted {
 
     #[test]
     fn a_failing_seed_is_shrunk_and_replayed_by_one_line() {
-        let plant =
+        let plant_bug =
             |options: &mut paxos::Options| options.fault = Some(PlantedBug::WrongPromiseValue);
-        let rerun = |seed, settings: &Settings| run_with::<Paxos>(seed, settings, &plant, None);
+        let rerun = |seed, settings: &Settings| run_with::<Paxos>(seed, settings, &plant_bug, None);
         let outcomes = (0..200).map(|seed| rerun(seed, &Settings::default()));
         let first_failure = outcomes
             .into_iter()
@@ -84,13 +84,16 @@ mod planted {
             "{replay_command}\n{} runs, {} events instead of {}",
             minimal_failure.tried, minimal_failure.outcome.events, first_failure.events
         );
-        let property = |outcome: &Outcome| {
+        let violated_property = |outcome: &Outcome| {
             outcome
                 .violation
                 .as_ref()
                 .map(|violation| violation.property)
         };
-        assert_eq!(property(&minimal_failure.outcome), property(&first_failure));
+        assert_eq!(
+            violated_property(&minimal_failure.outcome),
+            violated_property(&first_failure)
+        );
         assert!(minimal_failure.outcome.events <= first_failure.events);
         assert!(
             minimal_failure.settings.faults.len() < 12,

@@ -101,8 +101,8 @@ fn round_0_is_used_only_while_every_member_is_sticky() {
 
 #[test]
 fn seeds_keep_every_guarantee() {
-    let adjust = |options: &mut Options| options.backoff = Backoff::STICKY;
-    hold::<Paxos>(2_000..2_100, &Settings::default(), &adjust).assert_busy(12, 3_000);
+    let make_sticky = |options: &mut Options| options.backoff = Backoff::STICKY;
+    hold::<Paxos>(2_000..2_100, &Settings::default(), &make_sticky).assert_busy(12, 3_000);
 }
 
 /// The application's duty: no node works on version 2 before some node was told of version 1.
@@ -122,7 +122,12 @@ fn uses_round_0(state: &State<Paxos>) -> bool {
 }
 
 /// A model in which each `(node, version)` is proposed with a value of its own. The tokens count from 1.
-fn model(node_count: u16, options: Options, crashes: u8, proposals: &[(u16, u64)]) -> World<Paxos> {
+fn model(
+    node_count: u16,
+    options: Options,
+    crashes_max: u8,
+    proposals: &[(u16, u64)],
+) -> World<Paxos> {
     let options = Options {
         thrifty: true,
         give_up: GiveUp::FirstReject,
@@ -130,7 +135,7 @@ fn model(node_count: u16, options: Options, crashes: u8, proposals: &[(u16, u64)
     };
     let members = Members::new((1..=node_count).map(NodeId)).unwrap();
     let bounds = Bounds {
-        crashes,
+        crashes: crashes_max,
         ..Bounds::default()
     };
     let mut world = World::<Paxos>::new(&options, &members, bounds).unwrap();
@@ -172,11 +177,11 @@ fn owner_restarts_model() -> World<Paxos> {
 #[test]
 fn round_0_agrees_with_a_competitor_in_every_order() {
     for proposals in [[(1, 1), (1, 2), (2, 2)], [(1, 1), (2, 1), (2, 2)]] {
-        let result = model(3, sticky_options(), 0, &proposals).explore();
-        result.assert_complete("an owner and a competitor", 500, &[]);
+        let report = model(3, sticky_options(), 0, &proposals).explore();
+        report.assert_complete("an owner and a competitor", 500, &[]);
     }
-    let result = model(2, with_flexible_quorums(sticky_options()), 0, &TWO_DUELS).explore();
-    result.assert_complete("two versions with flexible quorums", 500, &[]);
+    let report = model(2, with_flexible_quorums(sticky_options()), 0, &TWO_DUELS).explore();
+    report.assert_complete("two versions with flexible quorums", 500, &[]);
 }
 
 #[test]
@@ -195,8 +200,8 @@ fn without_the_option_proposers_take_turns_and_never_use_round_0() {
         Options::default(),
         with_flexible_quorums(Options::default()),
     ] {
-        let result = model(2, options, 0, &TWO_DUELS).explore();
-        result.assert_complete("two versions in turns", 500, &["round 0 is used"]);
+        let report = model(2, options, 0, &TWO_DUELS).explore();
+        report.assert_complete("two versions in turns", 500, &["round 0 is used"]);
     }
 }
 
@@ -208,15 +213,15 @@ mod planted {
 
     #[test]
     fn the_model_checker_finds_a_second_proposal_in_round_0() {
-        let duels = model(2, sticky_options(), 0, &[(1, 1), (2, 1), (2, 2)]);
+        let duel_model = model(2, sticky_options(), 0, &[(1, 1), (2, 1), (2, 2)]);
         for world in [
-            duels.prepare(|node| node.plant(StickyBug::AdopterOwnsRoundZero)),
+            duel_model.prepare(|node| node.plant(StickyBug::AdopterOwnsRoundZero)),
             owner_cancels_model().prepare(|node| node.plant(StickyBug::RoundZeroReused)),
             owner_restarts_model().prepare(|node| node.plant(StickyBug::RoundZeroSurvivesRestart)),
         ] {
-            let result = world.explore();
-            eprintln!("{result}");
-            assert!(result.counterexample.is_some(), "{result}");
+            let report = world.explore();
+            eprintln!("{report}");
+            assert!(report.counterexample.is_some(), "{report}");
         }
     }
 
@@ -227,19 +232,19 @@ mod planted {
             |node| node.plant(StickyBug::RoundZeroSurvivesRestart),
             |node| node.plant(StickyBug::RoundZeroOfAnyVersion),
         ];
-        let adjust = |options: &mut Options| options.backoff = Backoff::STICKY;
-        for (index, plant) in bug_injectors.into_iter().enumerate() {
-            let result = (0..500).find_map(|seed| {
+        let make_sticky = |options: &mut Options| options.backoff = Backoff::STICKY;
+        for (bug_index, inject_bug) in bug_injectors.into_iter().enumerate() {
+            let first_violation = (0..500).find_map(|seed| {
                 let options = RunOptions::<Paxos>::default()
-                    .with_adjustment(adjust)
-                    .with_preparation(plant);
+                    .with_adjustment(make_sticky)
+                    .with_preparation(inject_bug);
                 let outcome = simulate(seed, options).outcome;
                 Some((seed, outcome.violation?.property))
             });
-            println!("bug {index}: {result:?}");
+            println!("bug {bug_index}: {first_violation:?}");
             assert!(
-                matches!(result, Some((_, "accept_needs_promises"))),
-                "bug {index}: {result:?}"
+                matches!(first_violation, Some((_, "accept_needs_promises"))),
+                "bug {bug_index}: {first_violation:?}"
             );
         }
     }

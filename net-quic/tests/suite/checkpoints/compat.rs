@@ -99,13 +99,13 @@ async fn released_functions_recover_one_group() {
 async fn released_functions_recover_many_groups() {
     let ((dir, old_cluster), states) = (create_old_cluster(), Default::default());
     assert_eq!(increment_groups(&old_cluster, &states).await, ["1", "1"]);
-    let hosts = [HostSurvivor::read::<Raft>(&old_cluster.data(NodeId(1))).unwrap()];
+    let survivors = [HostSurvivor::read::<Raft>(&old_cluster.data(NodeId(1))).unwrap()];
 
     let (new_dir, addresses) = (dir.path().join("from-logs"), free_addresses(1));
     assert_stopped(recovery::recover_groups_unless::<Raft>(
-        &CANCELLED, &hosts, &new_dir, &addresses,
+        &CANCELLED, &survivors, &new_dir, &addresses,
     ));
-    let new_cluster = recovery::recover_groups::<Raft>(&hosts, &new_dir, &addresses).unwrap();
+    let new_cluster = recovery::recover_groups::<Raft>(&survivors, &new_dir, &addresses).unwrap();
     assert_eq!(
         increment_groups(&new_cluster, &Default::default()).await,
         ["2", "2"]
@@ -121,9 +121,10 @@ async fn released_functions_recover_many_groups() {
         Ok(state)
     };
     let (new_dir, addresses) = (dir.path().join("from-states"), free_addresses(1));
-    let new_cluster =
-        recovery::recover_groups_with_state::<Raft, _>(&hosts, open_state, &new_dir, &addresses)
-            .unwrap();
+    let new_cluster = recovery::recover_groups_with_state::<Raft, _>(
+        &survivors, open_state, &new_dir, &addresses,
+    )
+    .unwrap();
     assert_eq!(
         increment_groups(&new_cluster, &Default::default()).await,
         ["2", "3"]

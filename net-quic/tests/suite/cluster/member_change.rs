@@ -11,13 +11,13 @@ use std::time::Duration;
 pub(crate) async fn retry_change<F: Future<Output = Result<Index, ManageError>>>(
     mut change: impl FnMut(Duration) -> F,
 ) -> Option<Index> {
-    let mut attempts = 0;
-    let attempt = |remaining| {
-        attempts += 1;
-        change(remaining)
+    let mut attempt_count = 0;
+    let attempt = |time_left| {
+        attempt_count += 1;
+        change(time_left)
     };
     match until_known(Duration::from_secs(60), attempt).await {
-        Err(ManageError::Impossible) if attempts > 1 => None,
+        Err(ManageError::Impossible) if attempt_count > 1 => None,
         result => Some(result.expect("the change is made")),
     }
 }

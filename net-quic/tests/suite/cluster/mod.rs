@@ -88,10 +88,10 @@ pub fn config(identity: Identity, node: u16, boot: u32) -> EndpointConfig {
 
 pub fn start(config: EndpointConfig) -> Node {
     let endpoint = Endpoint::bind(config).expect("a free port");
-    let (messages, inbox) = mpsc::channel(1024);
+    let (message_tx, inbox) = mpsc::channel(1024);
     let (unreachable_tx, unreachable_rx) = mpsc::unbounded_channel();
     let inbound = Inbox {
-        messages,
+        messages: message_tx,
         unreachable_tx,
     };
     let peers = endpoint.peers(GROUP, inbound);

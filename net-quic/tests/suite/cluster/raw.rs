@@ -14,9 +14,9 @@ pub use hostile::{CLIENT, Hello, PEER, Raw, frame};
 pub fn config(
     identity: &Identity,
     alpn: &[u8],
-    store: Option<Arc<dyn ClientSessionStore>>,
+    session_store: Option<Arc<dyn ClientSessionStore>>,
 ) -> quinn::ClientConfig {
-    hostile::config(identity, true, alpn, store).expect("a usable certificate")
+    hostile::config(identity, true, alpn, session_store).expect("a usable certificate")
 }
 
 /// Dials node `node` at `address`.

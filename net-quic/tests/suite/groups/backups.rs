@@ -59,8 +59,8 @@ async fn a_backup_ends_when_the_application_panics_meanwhile() {
     })
     .await;
 
-    let file = hosts.dir.scratch("a.backup");
-    let mut backup = pin!(replica.backup(&file));
+    let backup_file = hosts.dir.scratch("a.backup");
+    let mut backup = pin!(replica.backup(&backup_file));
     tokio::select! {
         biased;
         backup_result = &mut backup => panic!("while the application works: {backup_result:?}"),
@@ -73,6 +73,6 @@ async fn a_backup_ends_when_the_application_panics_meanwhile() {
         matches!(&reason, BackupError::NotKept(reason) if reason == "the node has stopped"),
         "{reason}"
     );
-    assert!(!file.exists());
+    assert!(!backup_file.exists());
     second_call.abort();
 }

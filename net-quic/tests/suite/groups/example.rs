@@ -24,8 +24,8 @@ use tempfile::TempDir;
 fn the_example_ends_with_a_message_when_its_disk_fails() {
     let temp_dir = TempDir::new().unwrap();
     let dir = temp_dir.path().join("cluster");
-    let nodes = Processes::new(example("net-quic", "many_groups"), dir, 3);
-    let node_command = nodes.command(&["run", "1"]);
+    let processes = Processes::new(example("net-quic", "many_groups"), dir, 3);
+    let node_command = processes.command(&["run", "1"]);
     // With the signal ignored, a write beyond the file size limit returns an error.
     let mut shell = Command::new("sh");
     shell.args(["-c", "trap '' XFSZ; exec \"$@\"", "sh"]);
@@ -36,14 +36,14 @@ fn the_example_ends_with_a_message_when_its_disk_fails() {
     // Drain the log output, or the node would block on the pipe.
     let stderr = failing_node.stderr.take().unwrap();
     let stderr_reader = thread::spawn(|| io::read_to_string(stderr).unwrap());
-    nodes.run(NodeId(2));
+    processes.run(NodeId(2));
     // A quorum needs both nodes, so a response shows that node 1 has started its last group.
     let started_at = Instant::now();
-    while let Err(error) = nodes.ask(&["add", "100"]) {
+    while let Err(error) = processes.ask(&["add", "100"]) {
         assert!(started_at.elapsed() < Duration::from_secs(120), "{error}");
     }
-    nodes.run(NodeId(3));
-    let usage_error = nodes.ask(&["get", "100"]).unwrap_err();
+    processes.run(NodeId(3));
+    let usage_error = processes.ask(&["get", "100"]).unwrap_err();
     assert!(
         usage_error.starts_with("usage: many_groups"),
         "{usage_error}"
@@ -59,7 +59,7 @@ fn the_example_ends_with_a_message_when_its_disk_fails() {
         && started_at.elapsed() < Duration::from_secs(60)
     {
         // Every node writes every command.
-        let _ = nodes.ask(&["add", "1"]);
+        let _ = processes.ask(&["add", "1"]);
         sleep(Duration::from_millis(10));
     }
     let _ = failing_node.kill();
@@ -72,8 +72,8 @@ fn the_example_ends_with_a_message_when_its_disk_fails() {
 async fn a_group_that_the_example_cannot_start_leaves_the_others_serving() {
     let temp_dir = TempDir::new().unwrap();
     let dir = temp_dir.path().join("cluster");
-    let nodes = Processes::new(example("net-quic", "many_groups"), dir.clone(), 3);
-    let mut node_1_command = nodes.command(&["run", "1"]);
+    let processes = Processes::new(example("net-quic", "many_groups"), dir.clone(), 3);
+    let mut node_1_command = processes.command(&["run", "1"]);
     let addresses = node_1_command.get_args().nth(1).unwrap().to_str().unwrap();
     let addresses: Vec<_> = addresses
         .split(',')
@@ -93,11 +93,11 @@ async fn a_group_that_the_example_cannot_start_leaves_the_others_serving() {
 
     let stderr_log = dir.join("messages");
     node_1_command.stderr(File::create(&stderr_log).unwrap());
-    nodes.run_as(NodeId(1), node_1_command);
-    nodes.run(NodeId(2));
+    processes.run_as(NodeId(1), node_1_command);
+    processes.run(NodeId(2));
     // A quorum needs both nodes.
     let started_at = Instant::now();
-    while let Err(error) = nodes.ask(&["add", "8"]) {
+    while let Err(error) = processes.ask(&["add", "8"]) {
         assert!(started_at.elapsed() < Duration::from_secs(120), "{error}");
     }
     until("it reports the group", || {

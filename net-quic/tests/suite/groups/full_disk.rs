@@ -81,10 +81,10 @@ async fn check_full_leader_transfers_leadership<A: LogProtocol>() {
     for group in GROUPS {
         sessions.push(open_session(&cluster.client, group).await);
         let operator = cluster.operator.group(GroupId(group));
-        let transfer = operator
+        let transfer_result = operator
             .transfer_leadership(Some(full_node), WAIT_LIMIT)
             .await;
-        assert_eq!(transfer, Ok(full_node));
+        assert_eq!(transfer_result, Ok(full_node));
     }
     cluster.files[&full_node].fail_preallocation();
     let mut sum = 0;
@@ -114,14 +114,14 @@ async fn a_leader_whose_disk_is_full_hands_each_of_its_groups_to_a_node_with_roo
 
 async fn check_reads_succeed_with_full_disks<A: LogProtocol>() {
     let cluster = FaultyDiskCluster::<A>::start().await;
-    let mut reader = open_session(&cluster.client, GROUPS[0]).await;
-    let mut writer = open_session(&cluster.client, GROUPS[0]).await;
+    let mut read_session = open_session(&cluster.client, GROUPS[0]).await;
+    let mut write_session = open_session(&cluster.client, GROUPS[0]).await;
     cluster
         .files
         .values()
         .for_each(FaultyFiles::fail_preallocation);
     let writes = async {
-        while writer.call(large_command()).await.is_ok() {}
+        while write_session.call(large_command()).await.is_ok() {}
         std::future::pending().await
     };
     // The disks fill at different entries, and writes stop once a majority is full.
@@ -137,7 +137,7 @@ async fn check_reads_succeed_with_full_disks<A: LogProtocol>() {
         () = until("most disks are full, and the leader's", are_majority_and_leader_full) => {}
         () = writes => {}
     }
-    let sum = reader.call("sum").await.unwrap();
+    let sum = read_session.call("sum").await.unwrap();
     let sum: u64 = str::from_utf8(&sum).unwrap().parse().unwrap();
     assert!(sum > 0);
     // A new session cannot be opened.

@@ -172,7 +172,7 @@ impl Hosts {
     }
 
     pub async fn stop(&mut self, id: u16) {
-        self.replicas.retain(|(host, _), _| *host != id);
+        self.replicas.retain(|(host_id, _), _| *host_id != id);
         let host = self.hosts.remove(&id).unwrap();
         host.shutdown().await;
     }

@@ -15,8 +15,10 @@ use net_quic::{
 
 fn group_state(hosts: &Hosts, id: u16, group: u32) -> Option<GroupState> {
     let groups = hosts.hosts[&id].groups().into_iter();
-    let matching = groups.filter(|hosted| hosted.group == GroupId(group));
-    matching.map(|hosted| hosted.state).next()
+    let matching_groups = groups.filter(|hosted_group| hosted_group.group == GroupId(group));
+    matching_groups
+        .map(|hosted_group| hosted_group.state)
+        .next()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -35,7 +37,7 @@ async fn a_panic_of_one_application_leaves_the_other_groups_serving() {
     session_1.patience = SHORT_TIMEOUT;
     assert!(session_1.call("panic").await.is_err());
     let failed_nodes = || {
-        let is_failed = |id: &u16| matches!(group_state(&hosts, *id, 1), Some(GroupState::Failed(why)) if why.contains("as the test"));
+        let is_failed = |id: &u16| matches!(group_state(&hosts, *id, 1), Some(GroupState::Failed(reason)) if reason.contains("as the test"));
         (1..=3).filter(is_failed).collect::<Vec<_>>()
     };
     // The leader fails first, then its successor. The third replica may never learn that the
@@ -126,9 +128,14 @@ async fn calls_to_applications_that_hang_leave_room_for_calls_to_other_groups() 
         hung_session.patience = SHORT_TIMEOUT / 10;
         assert!(hung_session.call("hang").await.is_err());
         let group_client = client.group(GroupId(group));
-        let calls = (0..20).map(|caller| {
+        let calls = (0..20).map(|caller_number| {
             let body = Bytes::from_static(b"1");
-            group_client.call(ClientId(caller), Sequence(1), body, SHORT_TIMEOUT / 10)
+            group_client.call(
+                ClientId(caller_number),
+                Sequence(1),
+                body,
+                SHORT_TIMEOUT / 10,
+            )
         });
         let responses = futures_util::future::join_all(calls).await;
         let busy_response = Ok(Answer::Refused(Refusal::Busy));

@@ -54,36 +54,40 @@ async fn call_forever(mut session: Session, command: Option<&'static str>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn healthy_groups_execute_every_call_beside_one_that_hangs_panics_or_lags() {
-    let rounds = env::var("HOSTED_ROUNDS").map_or(1, |rounds| rounds.parse().unwrap());
+    let round_count =
+        env::var("HOSTED_ROUNDS").map_or(1, |round_count| round_count.parse().unwrap());
     let mut hosts = Hosts::start().await;
     hosts.start_blockable_groups(HEALTHY_GROUPS).await;
     let client = hosts.client(Role::Client);
     let mut sessions = join_all(HEALTHY_GROUPS.map(|group| open_session(&client, group))).await;
-    let (mut group, mut completed_calls) = (*HEALTHY_GROUPS.end(), 0);
+    let (mut faulty_group, mut completed_call_count) = (*HEALTHY_GROUPS.end(), 0);
     let mut latencies_by_fault = FAULT_COMMANDS.map(|_| Vec::new());
-    for _ in 0..rounds {
+    for _ in 0..round_count {
         for (command, latencies_by_round) in FAULT_COMMANDS.into_iter().zip(&mut latencies_by_fault)
         {
-            group += 1;
-            let release_senders = hosts.start_blockable_groups(group..=group).await;
+            faulty_group += 1;
+            let release_senders = hosts
+                .start_blockable_groups(faulty_group..=faulty_group)
+                .await;
             let callers =
-                join_all((0..FAULTY_GROUP_CALLERS).map(|_| open_session(&client, group))).await;
+                join_all((0..FAULTY_GROUP_CALLERS).map(|_| open_session(&client, faulty_group)))
+                    .await;
             let callers = callers
                 .into_iter()
                 .map(|session| call_forever(session, command));
             let latencies = tokio::select! {
-                round_latencies = measure_round(&mut sessions, completed_calls) => round_latencies,
+                round_latencies = measure_round(&mut sessions, completed_call_count) => round_latencies,
                 _ = join_all(callers) => unreachable!("they never return"),
             };
             latencies_by_round.push([
                 latencies[latencies.len() * 99 / 100],
                 latencies[latencies.len() - 1],
             ]);
-            completed_calls += CALLS_PER_ROUND;
+            completed_call_count += CALLS_PER_ROUND;
             drop(release_senders);
             hosts
                 .replicas
-                .retain(|(_, replica_group), _| *replica_group != group);
+                .retain(|(_, replica_group), _| *replica_group != faulty_group);
         }
     }
     for (command, latencies_by_round) in FAULT_COMMANDS.into_iter().zip(latencies_by_fault) {
@@ -93,11 +97,11 @@ async fn healthy_groups_execute_every_call_beside_one_that_hangs_panics_or_lags(
                 .map(|round| round[statistic_index])
                 .collect();
             samples.sort_unstable();
-            samples[rounds / 2]
+            samples[round_count / 2]
         });
         let fault_name = command.unwrap_or("idle");
         println!(
-            "{fault_name}: p99 {p99:.1?}, longest {max_latency:.1?}; medians of {rounds} turns"
+            "{fault_name}: p99 {p99:.1?}, longest {max_latency:.1?}; medians of {round_count} turns"
         );
     }
 }

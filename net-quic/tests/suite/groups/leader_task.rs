@@ -67,13 +67,13 @@ impl RunningTasks {
 async fn a_task_moves_with_the_leader_of_its_group_and_stops_with_its_replica() {
     let mut hosts = Hosts::start().await;
     hosts.start_groups([1, 2]).await;
-    let tasks = [RunningTasks::default(), RunningTasks::default()];
+    let tasks_by_group = [RunningTasks::default(), RunningTasks::default()];
     let mut supervisors = Vec::new();
     for ((_, group), replica) in &hosts.replicas {
-        supervisors.push((*group, tasks[*group as usize - 1].spawn(replica)));
+        supervisors.push((*group, tasks_by_group[*group as usize - 1].spawn(replica)));
     }
     let group_1_replica = |node: NodeId| &hosts.replicas[&(node.0, 1)];
-    let (leader, epoch) = tasks[0]
+    let (leader, epoch) = tasks_by_group[0]
         .wait_for_single_task(Epoch::ZERO, group_1_replica)
         .await;
 
@@ -88,15 +88,17 @@ async fn a_task_moves_with_the_leader_of_its_group_and_stops_with_its_replica() 
         {}
     };
     timeout(WAIT_LIMIT, transfer).await.unwrap();
-    tasks[0].wait_for_single_task(epoch, group_1_replica).await;
+    tasks_by_group[0]
+        .wait_for_single_task(epoch, group_1_replica)
+        .await;
 
     hosts.replicas.retain(|(_, group), _| *group != 1);
     for (_, supervisor) in supervisors.into_iter().filter(|(group, _)| *group == 1) {
         timeout(WAIT_LIMIT, supervisor).await.unwrap().unwrap();
     }
-    assert!(tasks[0].0.lock().unwrap().is_empty());
+    assert!(tasks_by_group[0].0.lock().unwrap().is_empty());
     let group_2_replica = |node: NodeId| &hosts.replicas[&(node.0, 2)];
-    tasks[1]
+    tasks_by_group[1]
         .wait_for_single_task(Epoch::ZERO, group_2_replica)
         .await;
 }

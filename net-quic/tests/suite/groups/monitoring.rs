@@ -36,7 +36,7 @@ async fn remove_member(hosts: &Hosts, group: u32, node: u16) {
     add(&mut open_session(&client, group).await, 1).await;
     let (group, node) = (GroupId(group), NodeId(node));
     let operator = operator.group(group);
-    retry_change(|remaining| operator.remove(node, remaining)).await;
+    retry_change(|time_left| operator.remove(node, time_left)).await;
     // On a slow machine the group may be quiescent by now. A request wakes the replica, which then
     // misses its leader.
     let _ = client.group(group).read_at(node, "", WAIT_LIMIT).await;
@@ -105,7 +105,7 @@ async fn a_node_that_one_group_has_removed_is_ready_and_not_behind() {
     hosts.start_groups([7, 8]).await;
     add(&mut open_session(&hosts.client(Role::Client), 8).await, 1).await;
     let host = &hosts.hosts[&2];
-    let address = host.monitor(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let monitor_address = host.monitor(([127, 0, 0, 1], 0).into()).await.unwrap();
     remove_member(&hosts, 7, 2).await;
     let has_metric = |line: &str| host.metrics().contains(line);
     until("it knows no leader of group 7", || {
@@ -117,11 +117,11 @@ async fn a_node_that_one_group_has_removed_is_ready_and_not_behind() {
     })
     .await;
     assert!(has_metric("\nconsensus_log_applied_index{group=\"8\"}"));
-    until_ready(address).await;
+    until_ready(monitor_address).await;
 }
 
-async fn until_ready(address: SocketAddr) {
-    let probe = async || match http_get(address, "/readyz").await {
+async fn until_ready(monitor_address: SocketAddr) {
+    let probe = async || match http_get(monitor_address, "/readyz").await {
         response if response.starts_with("HTTP/1.1 200") => Ok(()),
         response => Err(response),
     };
@@ -134,7 +134,7 @@ async fn until_ready(address: SocketAddr) {
 async fn a_host_continues_without_its_handle_until_its_last_replica_has_ended() {
     let single_host = SingleHost::new();
     let host = single_host.start_host().await;
-    let address = host.monitor(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let monitor_address = host.monitor(([127, 0, 0, 1], 0).into()).await.unwrap();
     let mut replicas = Vec::new();
     for group in [7, 8] {
         let settings = ReplicaSettings::<Raft>::new(GroupId(group), [NODE]);
@@ -143,10 +143,10 @@ async fn a_host_continues_without_its_handle_until_its_last_replica_has_ended() 
     }
     drop(host);
     for replica in replicas {
-        until_ready(address).await;
+        until_ready(monitor_address).await;
         replica.shutdown().await.unwrap();
     }
-    let has_ended = || std::net::TcpStream::connect(address).is_err();
+    let has_ended = || std::net::TcpStream::connect(monitor_address).is_err();
     until("the host has stopped", has_ended).await;
     single_host.start_host().await.shutdown().await;
 }

@@ -74,7 +74,7 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
         let new_member = || member(node_3, disk, cluster.address(NodeId(3)));
         let operator_for = |group| cluster.operator().unwrap().group(group);
         let group_operator = operator_for(GROUP);
-        retry_change(|remaining| group_operator.readmit(new_member(), remaining)).await;
+        retry_change(|time_left| group_operator.readmit(new_member(), time_left)).await;
         sleep(PORT_RELEASE_DELAY).await;
         let host = cluster.start_host(settings).await.unwrap();
         // The program starts as usual.
@@ -87,7 +87,7 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
             .await;
             replicas.insert((node_3, group), replica);
         }
-        retry_change(|remaining| group_operator.promote(node_3, remaining)).await;
+        retry_change(|time_left| group_operator.promote(node_3, time_left)).await;
 
         // The new disk connects before group 0 knows its members.
         replicas.retain(|(node, _), _| *node != node_1);
@@ -121,8 +121,8 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
             let settings = ReplicaSettings::new(*group, INITIAL_MEMBERS);
             let replica = start_replica(&cluster, &hosts[&node_2], settings).await;
             let operator = operator_for(*group);
-            retry_change(|remaining| operator.readmit(new_member(), remaining)).await;
-            retry_change(|remaining| operator.promote(node_3, remaining)).await;
+            retry_change(|time_left| operator.readmit(new_member(), time_left)).await;
+            retry_change(|time_left| operator.promote(node_3, time_left)).await;
             replica.shutdown().await.unwrap();
             other_session.patience = WAIT_LIMIT;
             assert_eq!(&other_session.repeat("1").await.unwrap()[..], b"2");
@@ -169,10 +169,10 @@ fn a_host_in_memory_does_not_vote_again_after_a_restart() {
         assert_eq!(add(&mut session, 1).await, 2);
         // The next leader needs another node's vote.
         let group_client = client.group(GROUP);
-        let transfer = group_client
+        let transfer_result = group_client
             .transfer_leadership(Some(node_2), WAIT_LIMIT)
             .await;
-        assert_eq!(transfer, Ok(node_2));
+        assert_eq!(transfer_result, Ok(node_2));
         let (replica, host) = hosts.remove(&node_2).unwrap();
         drop(replica);
         host.shutdown().await;
@@ -219,7 +219,7 @@ async fn a_disk_replaced_before_bootstrap_counts_as_the_initial_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     let cluster = TestDir::new(3);
-    let address = free_addresses(1)[0];
+    let node_4_address = free_addresses(1)[0];
     let dir = cluster.path();
     let mut hosts = BTreeMap::new();
     for node in INITIAL_MEMBERS {
@@ -240,11 +240,14 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     // A new machine.
     let node = NodeId(4);
     let identity = ClusterCa::load(dir).unwrap().issue(Role::Node(node));
-    let files = (dir.join("node-4.pem"), dir.join("node-4.key"));
-    identity.unwrap().save(&files.0, &files.1).unwrap();
+    let credential_files = (dir.join("node-4.pem"), dir.join("node-4.key"));
+    identity
+        .unwrap()
+        .save(&credential_files.0, &credential_files.1)
+        .unwrap();
     let mut settings = cluster.host_settings(node).unwrap();
     node::init(&cluster.data(node), settings.cluster, node).unwrap();
-    settings.listen = Some(address);
+    settings.listen = Some(node_4_address);
     let host = cluster.start_host(settings).await.unwrap();
     let replica = start_replica(
         &cluster,
@@ -252,9 +255,9 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
         ReplicaSettings::joining(GROUP, INITIAL_MEMBERS),
     )
     .await;
-    let new_member = member(node, replica.disk(), address);
-    retry_change(|remaining| operator.add_learner(new_member.clone(), remaining)).await;
-    retry_change(|remaining| operator.promote(node, remaining)).await;
+    let new_member = member(node, replica.disk(), node_4_address);
+    retry_change(|time_left| operator.add_learner(new_member.clone(), time_left)).await;
+    retry_change(|time_left| operator.promote(node, time_left)).await;
     hosts.insert(node, (replica, host));
 
     // A lost disk.
@@ -266,7 +269,7 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     let settings = cluster.host_settings(node).unwrap();
     let disk = node::init(&cluster.data(node), settings.cluster, node).unwrap();
     let new_member = member(node, disk, cluster.address(NodeId(3)));
-    retry_change(|remaining| operator.readmit(new_member.clone(), remaining)).await;
+    retry_change(|time_left| operator.readmit(new_member.clone(), time_left)).await;
     until("the port is free", || {
         UdpSocket::bind(cluster.address(NodeId(3))).is_ok()
     })
@@ -278,7 +281,7 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
         ReplicaSettings::joining(GROUP, INITIAL_MEMBERS),
     )
     .await;
-    retry_change(|remaining| operator.promote(node, remaining)).await;
+    retry_change(|time_left| operator.promote(node, time_left)).await;
     hosts.insert(node, (replica, host));
 
     // A quorum is three of four, so both new disks must vote.
@@ -300,8 +303,8 @@ async fn add_node_4(hosts: &mut Hosts, groups: [GroupId; 2]) {
         let disk = hosts.replicas[&(4, group.0)].disk();
         let new_member = member(node, disk, hosts.addresses[&node]);
         let operator = hosts.client(Role::Operator).group(group);
-        retry_change(|remaining| operator.add_learner(new_member.clone(), remaining)).await;
-        retry_change(|remaining| operator.promote(node, remaining)).await;
+        retry_change(|time_left| operator.add_learner(new_member.clone(), time_left)).await;
+        retry_change(|time_left| operator.promote(node, time_left)).await;
     }
 }
 
@@ -338,7 +341,7 @@ async fn a_host_that_missed_a_disk_replacement_follows_the_leader_on_the_new_dis
     let operator = hosts.client(Role::Operator);
     for group in groups {
         let operator = operator.group(group);
-        retry_change(|remaining| operator.remove(node_4, remaining)).await;
+        retry_change(|time_left| operator.remove(node_4, time_left)).await;
     }
     hosts.stop(4).await;
     let is_free = |address| UdpSocket::bind(address).is_ok();

@@ -17,8 +17,8 @@ async fn a_client_finds_the_leader_on_a_node_that_belongs_to_its_group_alone() {
     let disk = hosts.replicas[&(4, 7)].disk();
     let new_member = member(NodeId(4), disk, hosts.addresses[&NodeId(4)]);
     let operator = hosts.client(Role::Operator).group(GroupId(7));
-    retry_change(|remaining| operator.add_learner(new_member.clone(), remaining)).await;
-    retry_change(|remaining| operator.promote(NodeId(4), remaining)).await;
+    retry_change(|time_left| operator.add_learner(new_member.clone(), time_left)).await;
+    retry_change(|time_left| operator.promote(NodeId(4), time_left)).await;
     let transfer = operator.transfer_leadership(Some(NodeId(4)), WAIT_LIMIT);
     assert_eq!(transfer.await, Ok(NodeId(4)));
 

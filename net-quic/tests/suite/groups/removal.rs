@@ -34,7 +34,7 @@ fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
             hosts.hosts[&3]
                 .groups()
                 .iter()
-                .all(|hosted| hosted.group != GROUP)
+                .all(|hosted_group| hosted_group.group != GROUP)
         );
         let restart_result = hosts
             .try_start_replica(3, ReplicaSettings::new(GROUP, INITIAL_MEMBERS))
@@ -71,8 +71,8 @@ fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
         assert_ne!(replica.disk(), hosts.hosts[&3].disk());
         let new_member = member(NodeId(3), replica.disk(), hosts.addresses[&NodeId(3)]);
         let group_operator = operator.group(GROUP);
-        retry_change(|remaining| group_operator.readmit(new_member.clone(), remaining)).await;
-        retry_change(|remaining| group_operator.promote(NodeId(3), remaining)).await;
+        retry_change(|time_left| group_operator.readmit(new_member.clone(), time_left)).await;
+        retry_change(|time_left| group_operator.promote(NodeId(3), time_left)).await;
         hosts
             .replicas
             .remove(&(2, 7))
@@ -128,10 +128,14 @@ async fn a_removed_group_stays_removed_after_a_restart() {
     assert!(reason.contains("a new group ID"), "{reason}");
     hosts.stop(1).await;
     hosts.start_host(1).await;
-    let remaining_groups: Vec<_> = hosts.hosts[&1].groups().iter().map(|g| g.group).collect();
+    let remaining_groups: Vec<_> = hosts.hosts[&1]
+        .groups()
+        .iter()
+        .map(|hosted_group| hosted_group.group)
+        .collect();
     assert_eq!(remaining_groups, [GroupId(8)]);
-    let mut removed_session = client.group(GROUP).session(SHORT_TIMEOUT / 10).await;
-    assert!(removed_session.as_mut().is_err(), "no node has it");
+    let mut session_result = client.group(GROUP).session(SHORT_TIMEOUT / 10).await;
+    assert!(session_result.as_mut().is_err(), "no node has it");
     let group_0_removal = hosts.hosts[&1].remove(GroupId(0)).await;
     assert!(matches!(group_0_removal, Err(StartError::Permanent { .. })));
 }

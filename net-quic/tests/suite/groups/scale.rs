@@ -49,19 +49,23 @@ async fn start_all(host: &Host, group_count: u32) -> Result<Vec<ReplicaNode<Raft
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_that_start_together_all_serve() {
-    let requested_groups = env::var("HOSTED_GROUPS").ok();
-    let group_count: u32 = requested_groups
+    let requested_group_count = env::var("HOSTED_GROUPS").ok();
+    let group_count: u32 = requested_group_count
         .as_ref()
         .map_or(30, |group_count| group_count.parse().unwrap());
     let hosts = Hosts::start().await;
     let (resident_kib_before, started_at) = (resident_kib(), Instant::now());
     let [host_1_start, host_2_start, host_3_start] =
         [1, 2, 3].map(|id| start_all(&hosts.hosts[&id], group_count));
-    let replicas = tokio::try_join!(host_1_start, host_2_start, host_3_start).unwrap();
+    let replicas_by_host = tokio::try_join!(host_1_start, host_2_start, host_3_start).unwrap();
     let startup_time = started_at.elapsed();
     // Wait concurrently. Each wait queries its group, so sequential waits would wake them one by
     // one.
-    let all_replicas = replicas.0.iter().chain(&replicas.1).chain(&replicas.2);
+    let all_replicas = replicas_by_host
+        .0
+        .iter()
+        .chain(&replicas_by_host.1)
+        .chain(&replicas_by_host.2);
     let ready_results = join_all(all_replicas.map(|replica| replica.wait_until_ready())).await;
     assert!(ready_results.iter().all(Option::is_some));
     let time_to_ready = started_at.elapsed();
@@ -79,18 +83,21 @@ async fn groups_that_start_together_all_serve() {
     let calls = futures_util::stream::iter(calls).buffer_unordered(50);
     assert!(calls.all(|sum| async move { sum == 1 }).await);
     println!("all have served after {:?}", started_at.elapsed());
-    let leaders = replicas
+    let leaders = replicas_by_host
         .0
         .iter()
         .map(|replica| replica.progress().leadership.leader);
-    let groups_led_by = |node| {
+    let count_groups_led_by = |node| {
         leaders
             .clone()
             .filter(|leader| *leader == Some(NodeId(node)))
             .count()
     };
-    println!("led by nodes 1, 2, 3: {:?}", [1, 2, 3].map(groups_led_by));
-    if requested_groups.is_some() {
+    println!(
+        "led by nodes 1, 2, 3: {:?}",
+        [1, 2, 3].map(count_groups_led_by)
+    );
+    if requested_group_count.is_some() {
         // The groups are quiescent by then.
         tokio::time::sleep(Duration::from_secs(5)).await;
         let (cpu_time_before, started_at) = (cpu_time(), Instant::now());
@@ -109,10 +116,10 @@ async fn groups_that_start_together_all_serve() {
 fn idle_groups_quiesce_and_wake_on_request() {
     in_virtual_time(async {
         let mut hosts = Hosts::start().await;
-        hosts.start_groups(1..=IDLE_GROUPS).await;
+        hosts.start_groups(1..=IDLE_GROUP_COUNT).await;
         let client = hosts.client(Role::Client);
         let mut sessions = Vec::new();
-        for group in 1..=IDLE_GROUPS {
+        for group in 1..=IDLE_GROUP_COUNT {
             sessions.push(open_session(&client, group).await);
             assert_eq!(add(&mut sessions[group as usize - 1], 1).await, 1);
         }
@@ -122,7 +129,7 @@ fn idle_groups_quiesce_and_wake_on_request() {
             message_counts.sum::<u64>()
         };
         // An active group sends four messages per heartbeat interval, twenty times per second.
-        until_quiet(u64::from(IDLE_GROUPS) * 10 - 1, messages_sent).await;
+        until_quiet(u64::from(IDLE_GROUP_COUNT) * 10 - 1, messages_sent).await;
         for session in &mut sessions {
             assert_eq!(add(session, 1).await, 2);
         }
@@ -134,4 +141,4 @@ fn idle_groups_quiesce_and_wake_on_request() {
     });
 }
 
-const IDLE_GROUPS: u32 = 20;
+const IDLE_GROUP_COUNT: u32 = 20;

@@ -7,15 +7,15 @@ use net_quic::{Role, node::GroupState};
 use std::{fs, time::Instant};
 use tokio::task::JoinSet;
 
-const GROUPS: u32 = 48;
+const GROUP_COUNT: u32 = 48;
 const CALLS_PER_CLIENT: u64 = 40;
 
-/// The syncs per request across all disks, with `GROUPS` clients spread over `group_count` groups whose
+/// The syncs per request across all disks, with `GROUP_COUNT` clients spread over `group_count` groups whose
 /// IDs start at `first_group`.
 async fn measure_syncs_per_call(hosts: &Hosts, first_group: u32, group_count: u32) -> f64 {
     let client = hosts.client(Role::Client);
     let mut sessions = Vec::new();
-    for client_number in 0..GROUPS {
+    for client_number in 0..GROUP_COUNT {
         sessions.push(open_session(&client, first_group + client_number % group_count).await);
     }
     let total_syncs = || {
@@ -37,7 +37,7 @@ async fn measure_syncs_per_call(hosts: &Hosts, first_group: u32, group_count: u3
     while let Some(result) = call_tasks.join_next().await {
         result.unwrap();
     }
-    let call_count = (u64::from(GROUPS) * CALLS_PER_CLIENT) as f64;
+    let call_count = (u64::from(GROUP_COUNT) * CALLS_PER_CLIENT) as f64;
     let syncs_per_call = (total_syncs() - syncs_before) as f64 / call_count;
     let calls_per_second = call_count / started_at.elapsed().as_secs_f64();
     println!(
@@ -49,9 +49,9 @@ async fn measure_syncs_per_call(hosts: &Hosts, first_group: u32, group_count: u3
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_share_their_syncs_and_come_back_with_their_states() {
     let mut hosts = Hosts::start().await;
-    hosts.start_groups(1..=GROUPS + 1).await;
-    measure_syncs_per_call(&hosts, GROUPS + 1, 1).await;
-    let syncs_per_call = measure_syncs_per_call(&hosts, 1, GROUPS).await;
+    hosts.start_groups(1..=GROUP_COUNT + 1).await;
+    measure_syncs_per_call(&hosts, GROUP_COUNT + 1, 1).await;
+    let syncs_per_call = measure_syncs_per_call(&hosts, 1, GROUP_COUNT).await;
     // Three nodes force each request to disk, so without sharing it would take three syncs. The
     // faster the disk, the fewer requests share one.
     assert!(syncs_per_call < 2.5, "{syncs_per_call} syncs a call");
@@ -61,7 +61,7 @@ async fn groups_share_their_syncs_and_come_back_with_their_states() {
         entries.is_ok_and(|mut entries| entries.next().is_some())
     };
     until("every group has kept a snapshot", || {
-        (1..=GROUPS).all(has_snapshot)
+        (1..=GROUP_COUNT).all(has_snapshot)
     })
     .await;
     for id in 1..=3 {
@@ -70,16 +70,16 @@ async fn groups_share_their_syncs_and_come_back_with_their_states() {
     for id in 1..=3 {
         hosts.start_host(id).await;
         let hosted_groups = hosts.hosts[&id].groups();
-        assert_eq!(hosted_groups.len() as u32, GROUPS + 1);
-        assert!(hosted_groups.iter().all(|hosted| {
-            let is_raft = hosted.protocol.as_deref() == Some("raft");
-            is_raft && hosted.state == GroupState::Stopped && hosted.founders.is_some()
+        assert_eq!(hosted_groups.len() as u32, GROUP_COUNT + 1);
+        assert!(hosted_groups.iter().all(|hosted_group| {
+            let is_raft = hosted_group.protocol.as_deref() == Some("raft");
+            is_raft && hosted_group.state == GroupState::Stopped && hosted_group.founders.is_some()
         }));
     }
     // The last group is not started, but its records are retained.
-    hosts.start_groups(1..=GROUPS).await;
+    hosts.start_groups(1..=GROUP_COUNT).await;
     let client = hosts.client(Role::Client);
-    for group in 1..=GROUPS {
+    for group in 1..=GROUP_COUNT {
         assert_eq!(
             add(&mut open_session(&client, group).await, 0).await,
             CALLS_PER_CLIENT
@@ -88,9 +88,9 @@ async fn groups_share_their_syncs_and_come_back_with_their_states() {
     let last_group = hosts.hosts[&1].groups().pop().unwrap();
     assert_eq!(
         (last_group.group, last_group.state),
-        (GroupId(GROUPS + 1), GroupState::Stopped)
+        (GroupId(GROUP_COUNT + 1), GroupState::Stopped)
     );
-    hosts.start_groups([GROUPS + 1]).await;
-    let sum = add(&mut open_session(&client, GROUPS + 1).await, 0).await;
-    assert_eq!(sum, u64::from(GROUPS) * CALLS_PER_CLIENT);
+    hosts.start_groups([GROUP_COUNT + 1]).await;
+    let sum = add(&mut open_session(&client, GROUP_COUNT + 1).await, 0).await;
+    assert_eq!(sum, u64::from(GROUP_COUNT) * CALLS_PER_CLIENT);
 }

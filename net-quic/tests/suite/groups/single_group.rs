@@ -53,8 +53,8 @@ async fn a_quiescent_leader_whose_application_stops_is_replaced() {
     let release_tx = release_senders.remove(&leader).unwrap();
     drop(release_senders);
     let min_follower_applied = || {
-        let others = nodes.iter().filter(|(id, _)| **id != leader);
-        others.map(|(_, node)| node.counts().applied).min()
+        let other_nodes = nodes.iter().filter(|(id, _)| **id != leader);
+        other_nodes.map(|(_, node)| node.counts().applied).min()
     };
     let applied_before = nodes[&leader].counts().applied;
     let call = tokio::spawn(async move { session.call("hang").await });
@@ -67,8 +67,8 @@ async fn a_quiescent_leader_whose_application_stops_is_replaced() {
 
     release_tx.send(()).unwrap();
     until("another node leads", || {
-        let mut others = nodes.iter().filter(|(id, _)| **id != leader);
-        others.all(|(_, node)| {
+        let mut other_nodes = nodes.iter().filter(|(id, _)| **id != leader);
+        other_nodes.all(|(_, node)| {
             node.status()
                 .leader
                 .is_some_and(|current_leader| current_leader != leader)

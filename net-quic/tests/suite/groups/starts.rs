@@ -85,18 +85,18 @@ async fn a_group_whose_removal_was_abandoned_does_not_start_before_it_finishes()
         removal_result = host.remove(GROUP) => panic!("{removal_result:?}"),
         () = disk_blocked => {}
     }
-    let early_start = bootstrap(&host, GROUP).await;
+    let early_start_result = bootstrap(&host, GROUP).await;
     assert!(
-        matches!(early_start, Err(StartError::Running { .. })),
-        "{early_start:?}"
+        matches!(early_start_result, Err(StartError::Running { .. })),
+        "{early_start_result:?}"
     );
 
     single_host.files.unblock_sync();
     until("the group is gone", || host.groups().is_empty()).await;
-    let late_start = bootstrap(&host, GROUP).await;
+    let late_start_result = bootstrap(&host, GROUP).await;
     assert!(
-        matches!(late_start, Err(StartError::Removed { .. })),
-        "{late_start:?}"
+        matches!(late_start_result, Err(StartError::Removed { .. })),
+        "{late_start_result:?}"
     );
     host.shutdown().await;
 }
@@ -138,14 +138,14 @@ async fn a_replica_that_was_shut_down_starts_again_immediately() {
     let single_host = SingleHost::new();
     let host = single_host.start_host().await;
     // Spawn a task, which may run before any other task learns that the replica has stopped.
-    let restarts = tokio::spawn(async move {
+    let restart_task = tokio::spawn(async move {
         for _ in 0..100 {
             let replica = bootstrap(&host, GROUP).await.unwrap();
             replica.shutdown().await.unwrap();
         }
         host.shutdown().await;
     });
-    restarts.await.unwrap();
+    restart_task.await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -164,10 +164,10 @@ async fn shutdown_aborts_starts_in_progress_and_rejects_later_ones() {
 
     let mut shutdown = pin!(host.clone().shutdown());
     assert!(shutdown.as_mut().now_or_never().is_none(), "it waits");
-    let late_start = bootstrap(&host, GroupId(8)).await;
+    let late_start_result = bootstrap(&host, GroupId(8)).await;
     assert!(
-        matches!(late_start, Err(StartError::ShuttingDown { .. })),
-        "{late_start:?}"
+        matches!(late_start_result, Err(StartError::ShuttingDown { .. })),
+        "{late_start_result:?}"
     );
     drop(host);
     single_host.files.unblock_sync();
@@ -233,7 +233,11 @@ async fn snapshots_that_a_removal_has_left_are_deleted_later() {
     host.shutdown().await;
     let host = single_host.start_host().await;
     assert_eq!(snapshot_count(GROUP), 0);
-    let group_ids: Vec<_> = host.groups().iter().map(|hosted| hosted.group).collect();
+    let group_ids: Vec<_> = host
+        .groups()
+        .iter()
+        .map(|hosted_group| hosted_group.group)
+        .collect();
     assert_eq!(group_ids, [other_group]);
     host.shutdown().await;
 }

@@ -46,8 +46,8 @@ fn sum_response(sum: &str) -> Answer {
 /// The files of the log, oldest first.
 fn segments(single_host: &SingleHost) -> Vec<OsString> {
     let files = fs::read_dir(single_host.data_dir()).unwrap();
-    let names = files.map(|file| file.unwrap().file_name());
-    let mut segments: Vec<_> = names
+    let file_names = files.map(|file| file.unwrap().file_name());
+    let mut segments: Vec<_> = file_names
         .filter(|name| name.to_string_lossy().ends_with(".wal"))
         .collect();
     segments.sort();
@@ -74,10 +74,10 @@ async fn a_group_without_a_replica_does_not_make_the_log_grow() {
     for start_number in 1..=2 {
         for group in STOPPED_GROUPS {
             let replica = start_replica(&running_host, group, Sum::default()).await;
-            let expected = (7 * start_number).to_string();
+            let expected_sum = (7 * start_number).to_string();
             assert_eq!(
                 add(&replica, start_number, 7).await,
-                sum_response(&expected)
+                sum_response(&expected_sum)
             );
             replica.shutdown().await.unwrap();
         }

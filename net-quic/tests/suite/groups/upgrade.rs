@@ -46,8 +46,8 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
         assert_eq!(add(&mut session, 1).await, 1 + u64::from(id));
     }
     hosts.start_groups([1]).await;
-    let other_group_session = client.group(GroupId(1)).session(WAIT_LIMIT / 20).await;
-    let reason = other_group_session.unwrap_err().to_string();
+    let session_result = client.group(GroupId(1)).session(WAIT_LIMIT / 20).await;
+    let reason = session_result.unwrap_err().to_string();
     assert!(reason.contains("only one group"), "{reason}");
     until("it has records of that group", || {
         hosts.replicas[&(1, 1)].status().durable > Lsn::ZERO
@@ -66,8 +66,8 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
         "{reason}"
     );
     let assert_recovery_is_rejected = || {
-        let survivor = Survivor::read::<Raft>(&hosts.data_dir(1));
-        let reason = survivor.unwrap_err().to_string();
+        let read_result = Survivor::read::<Raft>(&hosts.data_dir(1));
+        let reason = read_result.unwrap_err().to_string();
         assert!(reason.contains("1 more groups"), "{reason}");
     };
     assert_recovery_is_rejected();

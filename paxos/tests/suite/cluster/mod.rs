@@ -153,9 +153,9 @@ impl Cluster {
     }
 
     /// Fires the first pending timer of this kind. Returns false if there is none.
-    pub fn fire_timer(&mut self, node_id: u16, kind: fn(u64) -> Timer) -> bool {
+    pub fn fire_timer(&mut self, node_id: u16, make_timer: fn(u64) -> Timer) -> bool {
         let pending_timer = (1..100)
-            .map(kind)
+            .map(make_timer)
             .find(|timer| self[node_id].timers.contains_key(timer));
         pending_timer
             .map(|timer| self.expire(node_id, timer))
