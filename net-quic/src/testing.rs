@@ -138,6 +138,7 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
     ///
     /// # Panics
     /// If the node is still running, or does not start.
+    #[doc(alias = "restart")]
     pub async fn run(&mut self, node: NodeId) {
         assert!(
             !self.nodes.contains_key(&node),

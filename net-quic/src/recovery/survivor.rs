@@ -81,14 +81,15 @@ impl Survivor {
         if let Some(problem) = problem.filter(|_| records.is_empty()) {
             return Err(problem.into());
         }
-        let groups = other_groups(&stopped_node.log).map_err(|error| RecoveryError::Records {
-            dir: dir.to_owned(),
-            reason: error.to_string(),
-        })?;
-        if !groups.is_empty() {
+        let other_group_ids =
+            other_groups(&stopped_node.log).map_err(|error| RecoveryError::Records {
+                dir: dir.to_owned(),
+                reason: error.to_string(),
+            })?;
+        if !other_group_ids.is_empty() {
             return Err(RecoveryError::MoreGroups {
                 dir: dir.to_owned(),
-                groups,
+                groups: other_group_ids,
             });
         }
         let bootstrap_record = read_bootstrap_record(dir)?;
@@ -127,8 +128,8 @@ impl Survivor {
         };
         // These belong to an earlier replica that was removed from this node.
         records.retain(|record| record.lsn > bootstrap_record.removed);
-        let decode = |record: Recovered| Ok((record.lsn, A::Record::decode(record.bytes)?));
-        let records: Result<Vec<_>, DecodeError> = records.into_iter().map(decode).collect();
+        let decode_record = |record: Recovered| Ok((record.lsn, A::Record::decode(record.bytes)?));
+        let records: Result<Vec<_>, DecodeError> = records.into_iter().map(decode_record).collect();
         let records = records.map_err(|error| records_error(error.to_string()))?;
         // The initial members affect only the old group's membership, which is not carried over.
         let initial_members = match bootstrap_record.founders {
@@ -375,15 +376,15 @@ mod tests {
             .unwrap_err()
             .to_string();
         assert!(error.contains("sessions") && error.ends_with("it is damaged"));
-        let with_limit = Survivor {
+        let survivor_with_limit = Survivor {
             sessions_max: Ok(Some(7)),
             ..survivor(2, 90, 1, 80)
         };
-        let of_other_cluster = Survivor {
+        let foreign_survivor = Survivor {
             cluster: ClusterId(8),
             ..damaged_survivor()
         };
-        let mut survivors = [damaged_survivor(), with_limit, of_other_cluster];
+        let mut survivors = [damaged_survivor(), survivor_with_limit, foreign_survivor];
         Survivor::share_session_limit(&mut survivors);
         assert_eq!(survivors[0].seed_data().unwrap().sessions_max, Some(7));
         assert!(survivors[2].seed_data().is_err(), "of another cluster");

@@ -49,7 +49,7 @@ pub(super) fn seed_data<A: LogProtocol, S: StateMachine + 'static>(
         let committed_runs = history
             .runs
             .iter()
-            .filter_map(|run| run.cut(run.first()..first_uncommitted));
+            .filter_map(|entries| entries.cut(entries.first()..first_uncommitted));
         history.runs = committed_runs.collect();
     }
     let is_state_ahead = state.applied() > history.last() && !NodeBug::IgnoredState.is_planted();
@@ -58,9 +58,12 @@ pub(super) fn seed_data<A: LogProtocol, S: StateMachine + 'static>(
     }
     let service = rebuild_sessions::<A, S>(survivor, state, &seed_data)?;
     let (index, history) = (service.applied(), &mut seed_data.history);
-    let last_run = history.runs.iter().rfind(|run| run.first() <= index);
+    let last_run = history
+        .runs
+        .iter()
+        .rfind(|entries| entries.first() <= index);
     let epoch = match (last_run, &history.snapshot) {
-        (Some(run), _) => run.epoch(),
+        (Some(entries), _) => entries.epoch(),
         (None, Some(snapshot)) => snapshot.epoch,
         (None, None) => A::own_epoch(Epoch::of_term(1)),
     };
@@ -82,7 +85,8 @@ pub(super) fn seed_data<A: LogProtocol, S: StateMachine + 'static>(
     seed_data.snapshot = Some(Backup::in_folder(&directory, &manifest)?);
 
     let later_runs = history.runs.iter();
-    let later_runs = later_runs.filter_map(|run| run.cut(index.next()..run.last().next()));
+    let later_runs =
+        later_runs.filter_map(|entries| entries.cut(index.next()..entries.last().next()));
     history.runs = later_runs.collect();
     history.committed = history.committed.max(index);
     history.snapshot = Some(manifest);
@@ -97,11 +101,11 @@ fn wrong_state_error(survivor: &Survivor, reason: String) -> RecoveryError {
 }
 
 fn check_owner(survivor: &Survivor, state: &impl StateMachine) -> Result<(), RecoveryError> {
-    let (_, disk) = wal::whose(survivor.dir())?;
+    let (_, disk_id) = wal::whose(survivor.dir())?;
     // A replica that has replaced another on the same host has an identity of its own.
     let bootstrap_record = read_bootstrap_record(&group_dir(survivor.dir(), survivor.group()))?;
-    let disk = replica_identity(disk, bootstrap_record.removed);
-    let expected_owner = disk_state::format_owner(survivor.group(), survivor.node(), disk);
+    let disk_id = replica_identity(disk_id, bootstrap_record.removed);
+    let expected_owner = disk_state::format_owner(survivor.group(), survivor.node(), disk_id);
     match state.on_disk().and_then(|state| state.owner) {
         Some(owner) if owner != expected_owner => {
             let reason = format!("it belongs to {owner}, and this is {expected_owner}");
@@ -136,9 +140,9 @@ fn rebuild_sessions<A: LogProtocol, S: StateMachine + 'static>(
             return Ok(service);
         }
     }
-    for run in &seed_data.history.runs {
-        if let Some(run) = run.cut(run.first()..applied_index.next()) {
-            service.event(Time::ZERO, Event::Committed(run), &mut out);
+    for entries in &seed_data.history.runs {
+        if let Some(entries) = entries.cut(entries.first()..applied_index.next()) {
+            service.event(Time::ZERO, Event::Committed(entries), &mut out);
         }
     }
     // A node applies entries that a quorum has stored, even before its own disk has them.

@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The state is weak, so that it is dropped with its process.
-type Replica = (ReplicaWatch, Weak<dyn AnyState>);
+type ReplicaHandles = (ReplicaWatch, Weak<dyn AnyState>);
 type States = Vec<(NodeId, Arc<dyn AnyState>)>;
 
 /// Replicas of a state machine in a [`Simulation`](super::Simulation).
@@ -61,7 +61,7 @@ pub struct TestCluster {
     world: World,
     dir: ClusterDir,
     /// The replica of each running process.
-    replicas: Rc<RefCell<BTreeMap<NodeId, Replica>>>,
+    replicas: Rc<RefCell<BTreeMap<NodeId, ReplicaHandles>>>,
 }
 
 impl TestCluster {
@@ -162,10 +162,11 @@ impl TestCluster {
                 Ok(fingerprint) => (node, fingerprint),
                 Err(error) => fail(format!("node {node} cannot be compared: {error}")),
             });
-        if let Some((first_node, expected)) = fingerprints.next()
-            && let Some((node, _)) = fingerprints.find(|(_, found)| *found != expected)
+        if let Some((first_node, first_fingerprint)) = fingerprints.next()
+            && let Some((node, _)) =
+                fingerprints.find(|(_, fingerprint)| *fingerprint != first_fingerprint)
         {
-            let difference = match expected {
+            let difference = match first_fingerprint {
                 Fingerprint::Checksum(_) => "checksums",
                 Fingerprint::Snapshot(_) => {
                     "snapshots; if these vary for equal states, as with a `HashMap`, the states \
@@ -189,7 +190,7 @@ impl TestCluster {
         &self,
     ) {
         let (index, states) = self.converged_states().await;
-        let mut reference = None;
+        let mut first_node_and_state = None;
         for (node, state) in &states {
             let state = (&**state as &dyn Any).downcast_ref::<Mutex<S>>();
             let state = lock(state.expect("the cluster was started with states of this type"));
@@ -204,10 +205,11 @@ impl TestCluster {
                     "node {node} has {state:?}, but its snapshot restores {restored_state:?}"
                 ));
             }
-            let (first_node, expected) = reference.get_or_insert((node, restored_state));
-            if *expected != *state {
+            let (first_node, first_state) =
+                first_node_and_state.get_or_insert((node, restored_state));
+            if *first_state != *state {
                 fail(format!(
-                    "at index {index}, node {first_node} has {expected:?} and node {node} {state:?}"
+                    "at index {index}, node {first_node} has {first_state:?} and node {node} {state:?}"
                 ));
             }
         }

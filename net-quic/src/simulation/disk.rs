@@ -130,8 +130,8 @@ impl Inode {
 /// A name that referred to one file, or to none, and now refers to another.
 struct Relink {
     path: PathBuf,
-    before: Option<Arc<Inode>>,
-    after: Option<Arc<Inode>>,
+    old_inode: Option<Arc<Inode>>,
+    new_inode: Option<Arc<Inode>>,
 }
 
 /// A fault that hits a later file operation.
@@ -270,9 +270,11 @@ impl Disk {
         for relinks in self.relinks.drain(..) {
             let is_retained = survives();
             for relink in relinks {
-                let target = inodes_by_path.entry(relink.path).or_insert(relink.before);
+                let linked_inode = inodes_by_path
+                    .entry(relink.path)
+                    .or_insert(relink.old_inode);
                 if is_retained {
-                    *target = relink.after;
+                    *linked_inode = relink.new_inode;
                 }
             }
         }
@@ -340,12 +342,12 @@ impl SimulatedFiles {
     fn begin_modification(
         &self,
         operation: Operation,
-        bytes: u64,
+        byte_count: u64,
     ) -> io::Result<MutexGuard<'_, Disk>> {
         let (context, mut disk) = (&self.0, self.disk()?);
         context
             .state
-            .record_event([context.id, operation as u64, bytes]);
+            .record_event([context.id, operation as u64, byte_count]);
         if disk.free_bytes.is_some() {
             // A node may be unable to start on a full disk.
             context.record_injected_error(ErrorKind::StorageFull.into());
@@ -445,8 +447,8 @@ impl FileSystem for SimulatedFiles {
         let inode = disk.inode(file)?;
         disk.relinks.push(vec![Relink {
             path: file.to_owned(),
-            before: None,
-            after: inode.clone(),
+            old_inode: None,
+            new_inode: inode.clone(),
         }]);
         self.file_handle(inode)
     }
@@ -466,13 +468,13 @@ impl FileSystem for SimulatedFiles {
         disk.relinks.push(vec![
             Relink {
                 path: from.to_owned(),
-                before: moved_inode.clone(),
-                after: None,
+                old_inode: moved_inode.clone(),
+                new_inode: None,
             },
             Relink {
                 path: to.to_owned(),
-                before: replaced_inode,
-                after: moved_inode,
+                old_inode: replaced_inode,
+                new_inode: moved_inode,
             },
         ]);
         Ok(())
@@ -488,8 +490,8 @@ impl FileSystem for SimulatedFiles {
         fs::remove_file(file)?;
         disk.relinks.push(vec![Relink {
             path: file.to_owned(),
-            before: Some(Arc::clone(&removed_inode)),
-            after: None,
+            old_inode: Some(Arc::clone(&removed_inode)),
+            new_inode: None,
         }]);
         Ok(Some(Box::new(SimulatedFile {
             files: Self(Arc::clone(&self.0)),

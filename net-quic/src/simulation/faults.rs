@@ -67,7 +67,7 @@ impl World {
     /// For a kind that is not in [`FAULTS`](Self::FAULTS).
     pub async fn inject_random_faults(&self, kinds: &[FaultKind], duration: Duration) {
         let end = self.elapsed() + duration;
-        let wait = async |max_duration| {
+        let sleep_up_to = async |max_duration| {
             sleep(
                 self.duration_up_to(max_duration)
                     .min(end.saturating_sub(self.elapsed())),
@@ -80,7 +80,7 @@ impl World {
                     let fault = self.random_fault(kind);
                     let id = self.begin_fault(&fault);
                     // Longer than an idle timeout sometimes, so that connections are lost too.
-                    wait(Duration::from_secs(if self.0.state.one_in(8) {
+                    sleep_up_to(Duration::from_secs(if self.0.state.one_in(8) {
                         8
                     } else {
                         2
@@ -89,7 +89,7 @@ impl World {
                     self.note(format_args!("fault ends: {fault}"));
                     self.undo_faults(|other_id| other_id == id);
                 }
-                wait(Duration::from_secs(1)).await;
+                sleep_up_to(Duration::from_secs(1)).await;
             }
         };
         join(inject_sequentially(), inject_sequentially()).await;
@@ -122,16 +122,16 @@ impl World {
 
     fn random_fault(&self, kind: FaultKind) -> Fault {
         let state = &self.0.state;
-        let machine = || Target::Node(self.pick(&self.machines()).unwrap_or(NodeId(1)));
-        let target = || match self.leader().filter(|_| state.one_in(2)) {
+        let random_machine = || Target::Node(self.pick(&self.machines()).unwrap_or(NodeId(1)));
+        let random_target = || match self.leader().filter(|_| state.one_in(2)) {
             Some(leader) => Target::Node(leader),
-            None => machine(),
+            None => random_machine(),
         };
-        let rate = |percent| Rate(10_000 * self.random(1..=percent) as u32);
+        let random_rate = |max_percent| Rate(10_000 * self.random(1..=max_percent) as u32);
         match kind {
-            FaultKind::Drop => Fault::Drop(rate(30)),
-            FaultKind::Dup => Fault::Dup(rate(50)),
-            FaultKind::Reorder => Fault::Reorder(rate(50)),
+            FaultKind::Drop => Fault::Drop(random_rate(30)),
+            FaultKind::Dup => Fault::Dup(random_rate(50)),
+            FaultKind::Reorder => Fault::Reorder(random_rate(50)),
             FaultKind::Delay => {
                 let mean = self.duration_up_to(Duration::from_millis(200));
                 Fault::Delay {
@@ -139,32 +139,36 @@ impl World {
                     jitter: state.random_delay(mean),
                 }
             }
-            FaultKind::Cut => Fault::Cut(target(), machine()),
-            FaultKind::Isolate => Fault::Isolate(target()),
-            FaultKind::Deaf => Fault::Deaf(target()),
-            FaultKind::Mute => Fault::Mute(target()),
-            FaultKind::Star => Fault::Star(machine()),
+            FaultKind::Cut => Fault::Cut(random_target(), random_machine()),
+            FaultKind::Isolate => Fault::Isolate(random_target()),
+            FaultKind::Deaf => Fault::Deaf(random_target()),
+            FaultKind::Mute => Fault::Mute(random_target()),
+            FaultKind::Star => Fault::Star(random_machine()),
             FaultKind::Chain => Fault::Chain,
-            FaultKind::Kill => Fault::Kill(target()),
-            FaultKind::Restart => Fault::Restart(target()),
+            FaultKind::Kill => Fault::Kill(random_target()),
+            FaultKind::Restart => Fault::Restart(random_target()),
             FaultKind::Powerloss => Fault::Powerloss,
-            FaultKind::Pause => Fault::Pause(target()),
+            FaultKind::Pause => Fault::Pause(random_target()),
             // Up to three seconds for each job: an application that hangs.
-            FaultKind::Slow => Fault::Slow(target(), 3 * 10_u32.pow(self.random(1..=3) as u32)),
+            FaultKind::Slow => {
+                Fault::Slow(random_target(), 3 * 10_u32.pow(self.random(1..=3) as u32))
+            }
             FaultKind::Skew => Fault::Skew {
-                target: target(),
+                target: random_target(),
                 // The longest jump lands outside the validity of every certificate.
                 by: self
                     .pick(&[DAY / 86_400, DAY / 48, DAY * 100])
                     .unwrap_or_default(),
                 behind: state.one_in(2),
             },
-            FaultKind::Torn => Fault::Torn(target()),
-            FaultKind::Lost => Fault::Lost(target()),
-            FaultKind::Eio => Fault::Eio(target()),
-            FaultKind::Enospc => Fault::Enospc(target()),
-            FaultKind::Slowdisk => Fault::Slowdisk(target(), self.duration_up_to(TICK * 800)),
-            FaultKind::Garbage => Fault::Garbage(target()),
+            FaultKind::Torn => Fault::Torn(random_target()),
+            FaultKind::Lost => Fault::Lost(random_target()),
+            FaultKind::Eio => Fault::Eio(random_target()),
+            FaultKind::Enospc => Fault::Enospc(random_target()),
+            FaultKind::Slowdisk => {
+                Fault::Slowdisk(random_target(), self.duration_up_to(TICK * 800))
+            }
+            FaultKind::Garbage => Fault::Garbage(random_target()),
             kind => unsupported(kind),
         }
     }
@@ -224,18 +228,19 @@ impl World {
 
     /// Returns `None` unless `fault` is a network fault.
     fn network_rules(&self, fault: &Fault, targets: &[NodeId]) -> Option<Vec<FaultRule>> {
-        let block = |from, to| FaultRule::Block { from, to };
+        let block_rule = |from, to| FaultRule::Block { from, to };
         let machines = self.machines();
         // Cuts links between nodes only, so clients still reach both sides.
-        let cut = |is_cut: &dyn Fn(NodeId, NodeId) -> bool| {
+        let cut_rules = |is_cut: &dyn Fn(NodeId, NodeId) -> bool| {
             let pairs = machines
                 .iter()
                 .flat_map(|a| machines.iter().map(move |b| (*a, *b)));
             let pairs = pairs.filter(|(a, b)| a != b && (is_cut(*a, *b) || is_cut(*b, *a)));
-            pairs.map(|(a, b)| block(Some(a), Some(b))).collect()
+            pairs.map(|(a, b)| block_rule(Some(a), Some(b))).collect()
         };
-        let per_target =
-            |rule: &dyn Fn(NodeId) -> FaultRule| targets.iter().copied().map(rule).collect();
+        let rules_per_target = |make_rule: &dyn Fn(NodeId) -> FaultRule| {
+            targets.iter().copied().map(make_rule).collect()
+        };
         let is_target = |machine| targets.contains(&machine);
         Some(match *fault {
             Fault::Drop(rate) => vec![FaultRule::Drop(rate)],
@@ -244,14 +249,16 @@ impl World {
             Fault::Delay { mean, jitter } => vec![FaultRule::Delay { mean, jitter }],
             Fault::Cut(_, other_side) => {
                 let other_side = self.resolve_target(other_side);
-                cut(&|a, b| is_target(a) && other_side.contains(&b))
+                cut_rules(&|a, b| is_target(a) && other_side.contains(&b))
             }
-            Fault::Isolate(_) => cut(&|a, b| is_target(a) && !is_target(b)),
-            Fault::Star(_) => cut(&|a, b| !is_target(a) && !is_target(b)),
-            Fault::Chain => cut(&|a, b| machines.iter().any(|middle| a < *middle && *middle < b)),
-            Fault::Deaf(_) => per_target(&|machine| block(None, Some(machine))),
-            Fault::Mute(_) => per_target(&|machine| block(Some(machine), None)),
-            Fault::Garbage(_) => per_target(&FaultRule::Garbage),
+            Fault::Isolate(_) => cut_rules(&|a, b| is_target(a) && !is_target(b)),
+            Fault::Star(_) => cut_rules(&|a, b| !is_target(a) && !is_target(b)),
+            Fault::Chain => {
+                cut_rules(&|a, b| machines.iter().any(|middle| a < *middle && *middle < b))
+            }
+            Fault::Deaf(_) => rules_per_target(&|machine| block_rule(None, Some(machine))),
+            Fault::Mute(_) => rules_per_target(&|machine| block_rule(Some(machine), None)),
+            Fault::Garbage(_) => rules_per_target(&FaultRule::Garbage),
             _ => return None,
         })
     }

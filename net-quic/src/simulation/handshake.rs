@@ -32,7 +32,7 @@ fn seeded_bytes<const N: usize>() -> [u8; N] {
 /// `key` marks the IDs that the endpoint recognizes as its own, also after a restart.
 pub(crate) fn seed_endpoint(config: &mut quinn::EndpointConfig, key: u64) {
     if Context::current().is_some() {
-        config.cid_generator(move || Box::new(SeededIds(key as u32)));
+        config.cid_generator(move || Box::new(SeededConnectionIds(key as u32)));
     }
 }
 
@@ -74,9 +74,9 @@ impl SecureRandom for SeededRandom {
 }
 
 /// Connection IDs of four bytes that mark the endpoint and four random bytes.
-struct SeededIds(u32);
+struct SeededConnectionIds(u32);
 
-impl ConnectionIdGenerator for SeededIds {
+impl ConnectionIdGenerator for SeededConnectionIds {
     fn generate_cid(&mut self) -> ConnectionId {
         ConnectionId::new(&[self.0.to_le_bytes(), seeded_bytes()].concat())
     }

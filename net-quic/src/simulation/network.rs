@@ -84,7 +84,7 @@ pub(super) struct Network {
     packets_sent: u64,
     ports_assigned: u16,
     /// Bytes per second between any two machines, in each direction.
-    pub(super) bandwidth: Option<NonZeroU64>,
+    pub(super) bytes_per_second: Option<NonZeroU64>,
     /// When each link will have sent the packets in its queue.
     busy_until: BTreeMap<(IpAddr, IpAddr), Duration>,
     /// The active rules, each with the ID of its fault.
@@ -95,7 +95,7 @@ impl Network {
     fn send(&mut self, state: &State, packet: Packet) {
         let (source, target) = (machine_at(packet.from.ip()), machine_at(packet.to.ip()));
         let occurs = |rate: Rate| state.random(0..=999_999) < u64::from(rate.0);
-        let (mut delay, mut copies, mut is_damaged) = (TICK, 1, false);
+        let (mut delay, mut copy_count, mut is_damaged) = (TICK, 1, false);
         for (_, rule) in &self.rules {
             match *rule {
                 FaultRule::Drop(rate) if occurs(rate) => return,
@@ -105,7 +105,7 @@ impl Network {
                 {
                     return;
                 }
-                FaultRule::Duplicate(rate) if occurs(rate) => copies += 1,
+                FaultRule::Duplicate(rate) if occurs(rate) => copy_count += 1,
                 FaultRule::Reorder(rate) if occurs(rate) => {
                     delay += state.random_delay(REORDER_WINDOW)
                 }
@@ -117,14 +117,15 @@ impl Network {
             }
         }
         let (from, to) = (packet.from, packet.to);
-        if let Some(bandwidth) = self.bandwidth {
+        if let Some(bytes_per_second) = self.bytes_per_second {
             let busy_until = self.busy_until.entry((from.ip(), to.ip())).or_default();
             let queue_delay = busy_until.saturating_sub(state.elapsed());
             if queue_delay > LINK_QUEUE_DELAY_MAX {
                 return;
             }
-            let transmit_time =
-                Duration::from_nanos(packet.payload.len() as u64 * 1_000_000_000 / bandwidth);
+            let transmit_time = Duration::from_nanos(
+                packet.payload.len() as u64 * 1_000_000_000 / bytes_per_second,
+            );
             *busy_until = state.elapsed() + queue_delay + transmit_time;
             delay += queue_delay;
         }
@@ -136,16 +137,16 @@ impl Network {
         // Only the authentication tag of a short-header packet is damaged. Other bytes are random
         // ciphertext, so the receiver's reaction to damage there would not follow from the seed.
         if is_damaged
-            && let [first, .., last] = &packet.payload[..]
-            && first & 0x80 == 0
+            && let [first_byte, .., last_byte] = &packet.payload[..]
+            && first_byte & 0x80 == 0
         {
             let mut payload = packet.payload.clone();
             payload.pop();
-            payload.push(!last);
+            payload.push(!last_byte);
             enqueue(TICK, payload);
         }
-        for copy in 0..copies {
-            enqueue(delay + TICK * copy, packet.payload.clone());
+        for copy_index in 0..copy_count {
+            enqueue(delay + TICK * copy_index, packet.payload.clone());
         }
     }
 
@@ -265,7 +266,7 @@ impl AsyncUdpSocket for Socket {
 
     fn poll_recv(
         &self,
-        task: &mut task::Context<'_>,
+        task_context: &mut task::Context<'_>,
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
@@ -275,7 +276,7 @@ impl AsyncUdpSocket for Socket {
             return Poll::Pending;
         };
         let Some(packet) = socket.queue.pop_front() else {
-            socket.waker = Some(task.waker().clone());
+            socket.waker = Some(task_context.waker().clone());
             return Poll::Pending;
         };
         let length = packet.payload.len().min(buffers[0].len());

@@ -215,7 +215,7 @@ pub(super) struct Process {
     pub(super) context: Arc<Context>,
     /// None only while the process is dropped.
     executor: Option<(LocalSet, Runtime)>,
-    main: JoinHandle<Result<(), String>>,
+    main_task: JoinHandle<Result<(), String>>,
     /// Time that the monotonic clock has to catch up on after a pause.
     missed_time: Duration,
     /// Only if the runtime is not seeded.
@@ -223,7 +223,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    pub(super) fn start(context: Arc<Context>, main: MainTask) -> Result<Self, Failure> {
+    pub(super) fn start(context: Arc<Context>, main_task: MainTask) -> Result<Self, Failure> {
         let mut builder = Builder::new_current_thread();
         builder.enable_time().start_paused(true);
         let hook_context = Arc::clone(&context);
@@ -236,7 +236,7 @@ impl Process {
         };
         let runtime = builder.build()?;
         Ok(Self {
-            main: local_set.spawn_local(main),
+            main_task: local_set.spawn_local(main_task),
             executor: Some((local_set, runtime)),
             context,
             missed_time: Duration::ZERO,
@@ -258,7 +258,7 @@ impl Process {
             }
         }
         let (local_set, runtime) = self.executor.as_ref().expect("the process is running");
-        let (missed_time, main) = (std::mem::take(&mut self.missed_time), &mut self.main);
+        let (missed_time, main_task) = (std::mem::take(&mut self.missed_time), &mut self.main_task);
         let sampler = self.sampler.as_deref();
         let tick = async {
             if !missed_time.is_zero() {
@@ -273,21 +273,21 @@ impl Process {
                 }
                 None => time::sleep(TICK).await,
             }
-            match main.is_finished() {
-                true => Some(main.await),
+            match main_task.is_finished() {
+                true => Some(main_task.await),
                 false => None,
             }
         };
         context.poll_count.store(0, Relaxed);
-        let run = AssertUnwindSafe(|| local_set.block_on(runtime, tick));
-        let last_panic = || sampler.and_then(|_| take_panic());
+        let run_tick = AssertUnwindSafe(|| local_set.block_on(runtime, tick));
+        let take_last_panic = || sampler.and_then(|_| take_panic());
         // An earlier panic is not that of this process.
-        last_panic();
-        let outcome = platform::enter(Arc::clone(context) as _, || catch_unwind(run));
-        let panic = last_panic();
+        take_last_panic();
+        let outcome = platform::enter(Arc::clone(context) as _, || catch_unwind(run_tick));
+        let panic_message = take_last_panic();
         match outcome.map(Option::transpose) {
             _ if context.has_started_thread.load(Relaxed) => Err(Failure::Thread(machine)),
-            Ok(Ok(result)) if panic.is_none() => Ok(result),
+            Ok(Ok(result)) if panic_message.is_none() => Ok(result),
             // The code after a crash point sees errors that no real disk returns.
             _ if !context.is_alive() => Ok(None),
             _ if context.poll_count.load(Relaxed) > POLLS_PER_TICK_MAX => {
@@ -297,7 +297,9 @@ impl Process {
                 let last_error = lock(&context.state.trace).last_errors.remove(&machine);
                 Err(Failure::Panic {
                     machine,
-                    last_error: last_error.or(panic).unwrap_or_else(|| "none".to_owned()),
+                    last_error: last_error
+                        .or(panic_message)
+                        .unwrap_or_else(|| "none".to_owned()),
                 })
             }
         }

@@ -37,7 +37,7 @@ pub(super) fn run(simulation: &Simulation, test: Test) -> Outcome<()> {
         digest: trace.digest,
         trace: trace.lines.take().unwrap_or_default(),
         elapsed: state.elapsed(),
-        events: trace.events,
+        events: trace.event_count,
         faults,
     }
 }
@@ -67,8 +67,8 @@ fn run_processes(
         if test_process.tick()?.is_some() {
             return Ok(());
         }
-        for (context, main) in world.take_due_starts() {
-            processes.insert(context.machine.id, Process::start(context, main)?);
+        for (context, main_task) in world.take_due_starts() {
+            processes.insert(context.machine.id, Process::start(context, main_task)?);
         }
         let mut exited_machines = Vec::new();
         for (machine, process) in &mut processes {

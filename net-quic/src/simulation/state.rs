@@ -30,7 +30,7 @@ pub(super) struct State {
     /// Whether QUIC may probe for a larger packet size. Most seeds keep the initial size, because
     /// parsing the probes' padding takes a sixth of a run.
     pub(super) discovers_mtu: bool,
-    ticks: AtomicU64,
+    tick_count: AtomicU64,
     /// An arbitrary instant that stands for the start of the run.
     origin: Instant,
     rng: Mutex<Pcg64>,
@@ -45,7 +45,7 @@ impl State {
             planted_bug: None,
             seeds_runtime: false,
             discovers_mtu: rng.random_ratio(1, 8),
-            ticks: AtomicU64::new(0),
+            tick_count: AtomicU64::new(0),
             origin: Instant::now(),
             rng: Mutex::new(rng),
             network: Mutex::default(),
@@ -54,12 +54,12 @@ impl State {
     }
 
     pub(super) fn advance_clock(&self) {
-        self.ticks.fetch_add(1, Relaxed);
+        self.tick_count.fetch_add(1, Relaxed);
     }
 
     /// The virtual time since the start of the run.
     pub(super) fn elapsed(&self) -> Duration {
-        Duration::from_millis(self.ticks.load(Relaxed))
+        Duration::from_millis(self.tick_count.load(Relaxed))
     }
 
     pub(super) fn now(&self) -> Instant {

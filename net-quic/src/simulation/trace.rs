@@ -17,7 +17,7 @@ pub(super) struct Trace {
     /// None if the run is not traced.
     pub(super) lines: Option<Vec<String>>,
     pub(super) digest: u64,
-    pub(super) events: u64,
+    pub(super) event_count: u64,
     pub(super) last_errors: BTreeMap<NodeId, String>,
 }
 
@@ -27,7 +27,7 @@ impl Trace {
             root: root.display().to_string(),
             lines: is_traced.then(Vec::new),
             digest: 0xcbf2_9ce4_8422_2325,
-            events: 0,
+            event_count: 0,
             last_errors: BTreeMap::new(),
         }
     }
@@ -38,7 +38,7 @@ impl Trace {
     }
 
     pub(super) fn record_event(&mut self, time: Duration, event: [u64; 3]) {
-        self.events += 1;
+        self.event_count += 1;
         self.hash(time.as_millis() as u64);
         event.into_iter().for_each(|word| self.hash(word));
     }

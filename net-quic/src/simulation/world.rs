@@ -30,9 +30,9 @@ const RESTART_DELAY_MS: RangeInclusive<u64> = 20..=500;
 
 /// The machines of a [`Simulation`](super::Simulation). Clones refer to the same machines.
 #[derive(Clone)]
-pub struct World(pub(super) Rc<Inner>);
+pub struct World(pub(super) Rc<WorldInner>);
 
-pub(super) struct Inner {
+pub(super) struct WorldInner {
     pub(super) state: Arc<State>,
     root: PathBuf,
     slots: RefCell<BTreeMap<NodeId, MachineSlot>>,
@@ -137,7 +137,7 @@ impl World {
     /// Limits the link between any two machines, in each direction. This is not a fault, so it outlasts
     /// [`heal`](Self::heal).
     pub fn set_bandwidth(&self, bytes_per_second: Option<NonZeroU64>) {
-        lock(&self.0.state.network).bandwidth = bytes_per_second;
+        lock(&self.0.state.network).bytes_per_second = bytes_per_second;
     }
 
     /// Adds a line to the trace.
@@ -233,7 +233,7 @@ impl World {
 /// The scheduler's side.
 impl World {
     pub(super) fn new(state: Arc<State>, root: PathBuf) -> Self {
-        Self(Rc::new(Inner {
+        Self(Rc::new(WorldInner {
             state,
             root,
             slots: RefCell::default(),
@@ -242,9 +242,9 @@ impl World {
         }))
     }
 
-    pub(super) fn with_slot<T>(&self, id: NodeId, change: impl FnOnce(&mut MachineSlot) -> T) -> T {
+    pub(super) fn with_slot<T>(&self, id: NodeId, action: impl FnOnce(&mut MachineSlot) -> T) -> T {
         let mut slots = self.0.slots.borrow_mut();
-        change(slots.entry(id).or_insert_with(|| MachineSlot {
+        action(slots.entry(id).or_insert_with(|| MachineSlot {
             machine: Arc::new(Machine {
                 id,
                 disk: Mutex::default(),
@@ -282,7 +282,7 @@ impl World {
         });
         let due_programs: Vec<_> = due_programs.collect();
         drop(slots);
-        let start = |(id, program): (NodeId, Program)| {
+        let start_process = |(id, program): (NodeId, Program)| {
             let (context, (terminate, terminated)) = (self.new_context(id), watch::channel(false));
             context.log("the process starts");
             self.with_slot(id, |slot| {
@@ -306,7 +306,7 @@ impl World {
                 }),
             )
         };
-        due_programs.into_iter().map(start).collect()
+        due_programs.into_iter().map(start_process).collect()
     }
 
     pub(super) fn on_process_exit(&self, machine: NodeId) {

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 /// A slot in an endpoint-wide limit, released on drop.
 pub(crate) struct Slot {
     shared: Arc<Shared>,
-    counter: fn(&Shared) -> &AtomicUsize,
+    select_counter: fn(&Shared) -> &AtomicUsize,
 }
 
 impl Slot {
@@ -35,7 +35,7 @@ impl Slot {
         let count = select_counter(shared).fetch_add(1, AcqRel);
         let slot = Self {
             shared: Arc::clone(shared),
-            counter: select_counter,
+            select_counter,
         };
         (count < limit).then_some(slot)
     }
@@ -43,7 +43,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        (self.counter)(&self.shared).fetch_sub(1, AcqRel);
+        (self.select_counter)(&self.shared).fetch_sub(1, AcqRel);
         let is_closing = *self.shared.closing.borrow();
         if is_closing {
             // Wakes the task that waits for the last client to disconnect.
@@ -55,7 +55,7 @@ impl Drop for Slot {
 /// A slot in a per-key limit, released on drop.
 struct KeyedSlot<K: Ord> {
     shared: Arc<Shared>,
-    quota: fn(&Shared) -> &ConnectionCounts<K>,
+    select_counts: fn(&Shared) -> &ConnectionCounts<K>,
     key: K,
 }
 
@@ -63,11 +63,11 @@ impl<K: Ord + Clone> KeyedSlot<K> {
     /// Takes a slot, unless `limit` are in use for `key`.
     fn try_acquire(
         shared: &Arc<Shared>,
-        select_quota: fn(&Shared) -> &ConnectionCounts<K>,
+        select_counts: fn(&Shared) -> &ConnectionCounts<K>,
         key: K,
         limit: usize,
     ) -> Option<Self> {
-        let mut counts = select_quota(shared)
+        let mut counts = select_counts(shared)
             .0
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
@@ -79,7 +79,7 @@ impl<K: Ord + Clone> KeyedSlot<K> {
         drop(counts);
         Some(Self {
             shared: Arc::clone(shared),
-            quota: select_quota,
+            select_counts,
             key,
         })
     }
@@ -87,7 +87,7 @@ impl<K: Ord + Clone> KeyedSlot<K> {
 
 impl<K: Ord> Drop for KeyedSlot<K> {
     fn drop(&mut self) {
-        let counts = &(self.quota)(&self.shared).0;
+        let counts = &(self.select_counts)(&self.shared).0;
         let mut counts = counts.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(count) = counts.get_mut(&self.key) {
             *count -= 1;
@@ -111,7 +111,9 @@ fn address_limit_key(address: IpAddr) -> IpAddr {
 pub(crate) async fn run(shared: Arc<Shared>) {
     let limits = shared.limits.clone();
     while let Some(incoming) = shared.quinn.accept().await {
-        let handshakes_in_progress = shared.handshakes.load(std::sync::atomic::Ordering::Acquire);
+        let handshakes_in_progress = shared
+            .handshake_count
+            .load(std::sync::atomic::Ordering::Acquire);
         let is_address_validated = incoming.remote_address_validated();
         // Under load, send a stateless retry. A spoofed flood then costs one small packet each, and
         // no state.
@@ -123,7 +125,8 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             let _ = incoming.retry();
             continue;
         }
-        let Some(slot) = Slot::try_acquire(&shared, |s| &s.handshakes, limits.handshakes) else {
+        let Some(slot) = Slot::try_acquire(&shared, |s| &s.handshake_count, limits.handshakes)
+        else {
             shared.stats.add(Counter::TurnedAway, 1);
             incoming.refuse();
             continue;
@@ -188,9 +191,9 @@ async fn handle_incoming(
     if negotiated_alpn(&connection).as_deref() == Some(tls::PROBE_ALPN) {
         return probe::respond(&shared, &connection);
     }
-    let established = establish(&shared, &connection).await;
+    let establish_result = establish(&shared, &connection).await;
     drop(slots);
-    match established {
+    match establish_result {
         Ok((established, None)) => connection::run(&shared, connection, established, false).await,
         Ok((established, Some(admitted_client))) => {
             serve_client(&shared, connection, established, admitted_client).await
@@ -239,8 +242,8 @@ async fn establish(
             ));
         }
     };
-    let name = handshake::peer_name(connection, &shared.hello)?;
-    let is_allowed = match name.role {
+    let certificate_info = handshake::peer_name(connection, &shared.hello)?;
+    let is_allowed = match certificate_info.role {
         Role::Node(_) => is_peer,
         Role::Client | Role::Operator => !is_peer,
         Role::Authority => false,
@@ -249,12 +252,12 @@ async fn establish(
         let protocol = if is_peer { "peers" } else { "clients" };
         let reason = format!(
             "a certificate of {} may not speak the protocol of {protocol}",
-            name.role
+            certificate_info.role
         );
         return Err(CloseReason::new(Counter::RoleRefused, reason));
     }
-    let hello = &shared.hello_to(name.role);
-    if name.role == Role::Node(hello.node) {
+    let hello = &shared.hello_to(certificate_info.role);
+    if certificate_info.role == Role::Node(hello.node) {
         let reason = "the connection shows this node's own certificate";
         return Err(CloseReason::new(Counter::IdentityMismatch, reason));
     }
@@ -265,7 +268,7 @@ async fn establish(
             false => admit_client(shared, connection).map(Some),
         }
     };
-    handshake::run_as_listener(connection, name, hello, &shared.limits, admit).await
+    handshake::run_as_listener(connection, certificate_info, hello, &shared.limits, admit).await
 }
 
 /// A client that has passed the connection limits.
@@ -299,7 +302,8 @@ fn acquire_client_slots(
     connection: &Connection,
 ) -> Result<(Slot, KeyedSlot<Vec<u8>>), &'static str> {
     let (max_clients, max_per_certificate) = (shared.limits.clients, shared.limits.clients_of_one);
-    let slot = Slot::try_acquire(shared, |s| &s.clients, max_clients).ok_or("too many clients")?;
+    let slot =
+        Slot::try_acquire(shared, |s| &s.client_count, max_clients).ok_or("too many clients")?;
     let chain = handshake::peer_chain(connection);
     let certificate = chain.first().map(|first| first.to_vec());
     let certificate_slot = KeyedSlot::try_acquire(

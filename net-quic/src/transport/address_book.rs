@@ -77,10 +77,10 @@ impl PeerLocation {
 pub(crate) struct AddressBook {
     /// The configured nodes. A node without a usable address is still listed.
     configured: BTreeMap<NodeId, Vec<HostAddress>>,
-    group: Option<Arc<Group>>,
-    /// The last committed membership before `group`. It catches up a while after a change. Until
+    membership: Option<Arc<Group>>,
+    /// The last committed membership before `membership`. It catches up a while after a change. Until
     /// then removed members stay connected, because one of them may be the leader.
-    committed_group: Option<Arc<Group>>,
+    committed_membership: Option<Arc<Group>>,
     /// The members of a host's other groups, as far as their logs list addresses or disks.
     other_groups: OtherGroups,
 }
@@ -92,11 +92,11 @@ impl AddressBook {
 
     pub(crate) fn set_group_zero(&mut self, membership: Arc<Group>) {
         let index = membership.index;
-        if let Some(previous_group) = self.group.replace(membership)
-            && previous_group.is_settled
-            && previous_group.index != index
+        if let Some(previous_membership) = self.membership.replace(membership)
+            && previous_membership.is_settled
+            && previous_membership.index != index
         {
-            self.committed_group = Some(previous_group);
+            self.committed_membership = Some(previous_membership);
         }
     }
 
@@ -117,8 +117,13 @@ impl AddressBook {
     /// Ends the grace period after a change. If the change is committed, removed members are
     /// dropped.
     pub(crate) fn end_grace_period(&mut self) {
-        let committed_group = self.group.as_ref().filter(|group| group.is_settled);
-        self.committed_group = committed_group.or(self.committed_group.as_ref()).cloned();
+        let committed_membership = self
+            .membership
+            .as_ref()
+            .filter(|membership| membership.is_settled);
+        self.committed_membership = committed_membership
+            .or(self.committed_membership.as_ref())
+            .cloned();
     }
 
     /// The nodes that `local_node` has to dial. Addresses from the log come before configured ones, and all
@@ -144,7 +149,7 @@ impl AddressBook {
 
     fn group_zero_locations(&self, local_node: NodeId) -> SortedMap<NodeId, PeerLocation> {
         let mut locations = SortedMap::<NodeId, PeerLocation>::new();
-        let memberships = self.group.iter().chain(&self.committed_group);
+        let memberships = self.membership.iter().chain(&self.committed_membership);
         for membership in memberships {
             let members = &membership.members;
             let all_members = members.voters.iter().chain(&members.learners);
@@ -167,7 +172,8 @@ impl AddressBook {
                 .iter()
                 .for_each(|address| location.add_address(address));
         }
-        let (Some(membership), Some(committed_membership)) = (&self.group, &self.committed_group)
+        let (Some(membership), Some(committed_membership)) =
+            (&self.membership, &self.committed_membership)
         else {
             return locations;
         };
@@ -180,7 +186,7 @@ impl AddressBook {
 
     /// The log index of the newest membership.
     pub(crate) fn membership_index(&self) -> Index {
-        let membership = self.group.as_ref();
+        let membership = self.membership.as_ref();
         membership.map_or(Index::ZERO, |membership| membership.index)
     }
 
@@ -191,7 +197,7 @@ impl AddressBook {
         local_node: NodeId,
     ) -> BTreeMap<NodeId, Vec<HostAddress>> {
         let locations = self.locations(local_node).into_iter();
-        let membership = self.group.as_ref();
+        let membership = self.membership.as_ref();
         let is_member =
             |node| membership.is_none_or(|membership| membership.member(node).is_some());
         let other_group_members: SortedSet<_> =
@@ -259,7 +265,7 @@ mod tests {
     fn joining_many_groups_changes_the_book_like_joining_one() {
         let counts_after_joining = |group_count: u32| {
             let mut book = AddressBook::default();
-            let changes = (1..=group_count).filter(|group| {
+            let changing_groups = (1..=group_count).filter(|group| {
                 let members = (1..=4).map(|node| {
                     // Each replica has its own identity.
                     let identity = DiskId(u128::from(node) << 64 | u128::from(*group));
@@ -267,7 +273,7 @@ mod tests {
                 });
                 book.set_other_group(GroupId(*group), members)
             });
-            (changes.count(), book.other_groups.facts().count())
+            (changing_groups.count(), book.other_groups.facts().count())
         };
         assert_eq!(counts_after_joining(1000), counts_after_joining(1));
     }
@@ -397,9 +403,9 @@ mod tests {
             GroupId(7),
             [member(NodeId(4), DiskId(7), loopback_address(40))],
         );
-        let advertised = book.addresses_for_clients(NodeId(1));
-        assert_eq!(advertised[&NodeId(4)], [host(40)]);
-        assert!(!advertised.contains_key(&NodeId(3)));
+        let advertised_addresses = book.addresses_for_clients(NodeId(1));
+        assert_eq!(advertised_addresses[&NodeId(4)], [host(40)]);
+        assert!(!advertised_addresses.contains_key(&NodeId(3)));
     }
 
     #[test]
@@ -415,10 +421,10 @@ mod tests {
     #[test]
     fn clients_learn_of_members_or_of_all_nodes_without_a_membership() {
         let node_4 = member(NodeId(4), DiskId(7), loopback_address(40));
-        let advertised = book_with_voters(&[member_without_details(1), node_4], true)
+        let advertised_addresses = book_with_voters(&[member_without_details(1), node_4], true)
             .addresses_for_clients(NodeId(1));
         assert_eq!(
-            advertised,
+            advertised_addresses,
             [(NodeId(1), vec![host(1)]), (NodeId(4), vec![host(40)])].into()
         );
         let mut book_without_membership = AddressBook::default();

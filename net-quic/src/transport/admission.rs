@@ -44,7 +44,7 @@ struct State {
     /// The number of replicas of group 0 that have started on this endpoint.
     start_count: u64,
     /// The value of `start_count` while the last of them runs.
-    running_replica: Option<u64>,
+    running_replica_number: Option<u64>,
 }
 
 /// The inputs of the decision whether a peer may connect.
@@ -64,8 +64,8 @@ pub(crate) struct Gate {
 
 #[derive(Debug, Default)]
 struct GateState {
-    /// The replica that the other fields belong to: see [`State::running_replica`].
-    replica: Option<u64>,
+    /// The replica that the other fields belong to: see [`State::running_replica_number`].
+    replica_number: Option<u64>,
     /// The last claim that the replica has accepted.
     accepted_claim: Option<Claim>,
     /// The peer's current claim, if that is rejected.
@@ -102,7 +102,7 @@ impl Admissions {
             rosters: None,
             has_protocol_rosters: false,
             claim: Claim::of(disk, &[]),
-            running_replica: None,
+            running_replica_number: None,
             start_count: 0,
         }))
     }
@@ -151,21 +151,24 @@ impl Shared {
         // All inputs are read under the gate's lock, so the last update has the newest ones.
         let mut gate = peer.gate.state();
         let state = self.admissions.state();
-        let (replica, rosters) = (state.running_replica, state.rosters.clone());
+        let (replica_number, rosters) = (state.running_replica_number, state.rosters.clone());
         drop(state);
-        if gate.replica != replica {
+        if gate.replica_number != replica_number {
             *gate = GateState {
-                replica,
+                replica_number,
                 ..GateState::default()
             };
         }
         let bootstrap_disk = self.bootstrap.bootstrap_disk(GROUP_ZERO, peer.node);
         // Until the replica runs, its rosters are unknown, and this node's hello claims that it is
         // an initial member.
-        let verdict = peer.claim().filter(|_| replica.is_some()).map(|claim| {
-            let history = PeerHistory::new(bootstrap_disk, gate.accepted_claim.as_ref());
-            (admit(rosters.as_deref(), peer.node, &claim, history), claim)
-        });
+        let verdict = peer
+            .claim()
+            .filter(|_| replica_number.is_some())
+            .map(|claim| {
+                let history = PeerHistory::new(bootstrap_disk, gate.accepted_claim.as_ref());
+                (admit(rosters.as_deref(), peer.node, &claim, history), claim)
+            });
         peer.gate
             .is_open
             .store(matches!(verdict, Some((Ok(()), _))), SeqCst);
@@ -196,7 +199,7 @@ impl Shared {
 
     /// Closes all gates, because the replica of group 0 has stopped.
     pub(crate) fn stop_admitting(&self) {
-        self.update_admissions(|state| state.running_replica = None);
+        self.update_admissions(|state| state.running_replica_number = None);
     }
 
     /// Sets the disk of a replica of group 0 that has just started.
@@ -205,7 +208,7 @@ impl Shared {
             (state.disk, state.has_protocol_rosters) = (disk, rosters.is_some());
             state.rosters = rosters;
             state.start_count += 1;
-            state.running_replica = Some(state.start_count);
+            state.running_replica_number = Some(state.start_count);
         });
     }
 
@@ -215,10 +218,10 @@ impl Shared {
     }
 
     /// Applies a new membership from the service of group 0, unless the protocol provides rosters.
-    pub(crate) fn set_membership(&self, group: &Group) {
+    pub(crate) fn set_membership(&self, membership: &Group) {
         self.update_admissions(|state| {
             if !state.has_protocol_rosters {
-                let roster = Roster::of_group(group, self.hello.node, state.disk);
+                let roster = Roster::of_group(membership, self.hello.node, state.disk);
                 state.rosters = Some([roster].into());
             }
         });

@@ -25,7 +25,7 @@ const DISK_QUERY_SINCE: u8 = SETTINGS_SINCE;
 /// Returns the disk with which a node bootstrapped a group of a host.
 type GroupDiskLookup = Box<dyn Fn(GroupId, NodeId) -> Option<DiskId> + Send + Sync>;
 
-type Membership = watch::Receiver<Option<Arc<Group>>>;
+type MembershipWatch = watch::Receiver<Option<Arc<Group>>>;
 
 /// The bootstrap state of one endpoint.
 #[derive(Default)]
@@ -38,7 +38,7 @@ pub(crate) struct Bootstrap {
     first_disks: Mutex<Option<BTreeMap<NodeId, DiskId>>>,
     group_disks: OnceLock<GroupDiskLookup>,
     /// The memberships of the running replicas.
-    memberships: Mutex<BTreeMap<GroupId, Membership>>,
+    memberships: Mutex<BTreeMap<GroupId, MembershipWatch>>,
     pub(crate) growth: Arc<GrowthTracker>,
 }
 
@@ -81,8 +81,8 @@ impl Bootstrap {
     /// Releases a hold, unless a later replica of the group has replaced it with its own.
     pub(crate) fn release(&self, hold: &Arc<Hold>) {
         let mut holds = locked(&self.holds);
-        let current = holds.get(&hold.group);
-        if current.is_some_and(|current| Arc::ptr_eq(current, hold)) {
+        let current_hold = holds.get(&hold.group);
+        if current_hold.is_some_and(|current_hold| Arc::ptr_eq(current_hold, hold)) {
             holds.remove(&hold.group);
         }
         self.has_holds.store(!holds.is_empty(), SeqCst);
@@ -127,7 +127,7 @@ impl Bootstrap {
     }
 
     /// Replies to disk queries from this membership until the replica is [forgotten](Self::forget).
-    pub(super) fn follow_membership(&self, group: GroupId, membership: Membership) {
+    pub(super) fn follow_membership(&self, group: GroupId, membership: MembershipWatch) {
         locked(&self.memberships).insert(group, membership);
     }
 
@@ -219,18 +219,18 @@ impl DiskQuery {
         }
         let reply = bulk::query(&connection, &TransferMessage::AskDisk { group }, deadline).await;
         let Ok(TransferMessage::Disk {
-            first,
-            of_group,
-            listed,
+            first: first_disk,
+            of_group: group_disk,
+            listed: listed_disk,
         }) = reply
         else {
             return None;
         };
-        Some(match first {
-            _ if listed == Some(own_disk) => Confirmation::Admitted,
+        Some(match first_disk {
+            _ if listed_disk == Some(own_disk) => Confirmation::Admitted,
             None => return None,
-            Some(first) if first == own_disk => Confirmation::FirstDisk,
-            Some(_) if of_group == Some(own_disk) => Confirmation::GroupDisk,
+            Some(first_disk) if first_disk == own_disk => Confirmation::FirstDisk,
+            Some(_) if group_disk == Some(own_disk) => Confirmation::GroupDisk,
             Some(_) => Confirmation::OtherDisk,
         })
     }

@@ -292,8 +292,8 @@ async fn try_send(
     let response = match read_message(&mut responses, deadline).await {
         // The receiver is still writing or verifying the bytes from the lost connection, and
         // replies only afterwards.
-        Err(BulkError::Stalled(waited)) if transfers.transferred_bytes(to, manifest.id) > 0 => {
-            return Err(BulkError::Queued(waited));
+        Err(BulkError::Stalled(wait_time)) if transfers.transferred_bytes(to, manifest.id) > 0 => {
+            return Err(BulkError::Queued(wait_time));
         }
         response => response?,
     };
@@ -436,7 +436,7 @@ mod tests {
     /// Fuzz test: a decoder that panics would let any peer crash the node.
     #[test]
     fn decoding_arbitrary_bytes_never_panics() {
-        let check = |bytes: &[u8]| {
+        let check_round_trip = |bytes: &[u8]| {
             let message = TransferMessage::decode(Bytes::copy_from_slice(bytes));
             if let Ok(message) = message {
                 let mut reencoded = Vec::new();
@@ -448,7 +448,7 @@ mod tests {
             env!("CARGO_MANIFEST_DIR"),
             "/src/transport/__fuzz__/snapshot_transfers"
         );
-        consensus_core::fuzz::replay(corpus_dir, check);
-        bolero::check!(name = "snapshot_transfers").for_each(check);
+        consensus_core::fuzz::replay(corpus_dir, check_round_trip);
+        bolero::check!(name = "snapshot_transfers").for_each(check_round_trip);
     }
 }

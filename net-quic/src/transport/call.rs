@@ -239,7 +239,7 @@ mod tests {
             (NodeId(1), vec!["10.0.0.1:7000".parse().unwrap()]),
             (NodeId(4), vec!["node-4:7000".parse().unwrap()]),
         ];
-        let sent = ClientResponse::Group {
+        let response = ClientResponse::Group {
             view: GroupView {
                 epoch: Epoch::of_term(7),
                 leader: Some(NodeId(4)),
@@ -248,8 +248,8 @@ mod tests {
             },
         };
         let mut bytes = Vec::new();
-        sent.encode(&mut bytes);
-        assert_eq!(ClientResponse::decode(bytes.into()), Ok(sent));
+        response.encode(&mut bytes);
+        assert_eq!(ClientResponse::decode(bytes.into()), Ok(response));
     }
 
     #[test]
@@ -258,17 +258,20 @@ mod tests {
             group: GroupId(70_000),
             request: NestedRequest(Box::new(request)),
         };
-        let sent = for_group(ClientRequest::Call {
+        let group_request = for_group(ClientRequest::Call {
             id: 9,
             client: ClientId(7),
             sequence: Sequence(1),
             body: Bytes::from_static(b"body"),
         });
         let mut bytes = Vec::new();
-        sent.encode(&mut bytes);
-        assert_eq!(ClientRequest::decode(bytes.into()), Ok(sent.clone()));
+        group_request.encode(&mut bytes);
+        assert_eq!(
+            ClientRequest::decode(bytes.into()),
+            Ok(group_request.clone())
+        );
         let mut bytes = Vec::new();
-        for_group(sent).encode(&mut bytes);
+        for_group(group_request).encode(&mut bytes);
         assert!(ClientRequest::decode(bytes.into()).is_err());
         let deeply_nested = [GROUP_REQUEST_TAG, 0].repeat(4 << 20);
         assert!(ClientRequest::decode(deeply_nested.into()).is_err());
@@ -292,9 +295,9 @@ mod tests {
             Refusal::TransferFailed,
             Refusal::Unmanaged,
         ] {
-            let sent = ClientResponse::from_answer(7, Answer::Refused(refusal));
+            let response = ClientResponse::from_answer(7, Answer::Refused(refusal));
             let mut bytes = Vec::new();
-            sent.encode(&mut bytes);
+            response.encode(&mut bytes);
             let decoded = ClientResponse::decode(bytes.into());
             assert_eq!(
                 decoded,

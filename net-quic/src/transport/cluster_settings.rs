@@ -60,7 +60,7 @@ pub(crate) struct ClusterSettings {
 struct State {
     local: BTreeMap<Scope, Arc<SettingValues>>,
     remotes: BTreeMap<ConnectionId, RemoteSettings>,
-    next_connection: u64,
+    last_connection_id: u64,
 }
 
 /// The other end of one connection.
@@ -94,10 +94,10 @@ impl RemoteSettings {
     }
 
     /// Compares one scope again after either side has changed it.
-    fn compare(&mut self, scope: Scope, local: Option<&Arc<SettingValues>>) {
-        let local_and_remote = local.zip(self.announced_settings.get(&scope));
+    fn compare(&mut self, scope: Scope, local_values: Option<&Arc<SettingValues>>) {
+        let local_and_remote = local_values.zip(self.announced_settings.get(&scope));
         let Some(difference) = local_and_remote
-            .and_then(|(local, remote)| describe_conflicts(local, remote, self.node))
+            .and_then(|(local_values, remote)| describe_conflicts(local_values, remote, self.node))
         else {
             self.differences.remove(&scope);
             return;
@@ -202,8 +202,8 @@ impl ClusterSettings {
         wake_sender: Arc<Notify>,
     ) -> ConnectionId {
         self.update(|state| {
-            state.next_connection += 1;
-            let id = ConnectionId(state.next_connection);
+            state.last_connection_id += 1;
+            let id = ConnectionId(state.last_connection_id);
             let (progress, unsent_scopes) = match announces_settings {
                 true => (
                     ExchangeProgress::Incomplete,
@@ -309,9 +309,9 @@ impl ClusterSettings {
         }
         let state = self.read();
         let remotes = state.remotes.values();
-        let differing =
+        let differences_by_node =
             remotes.filter_map(|remote| Some((remote.node, remote.difference(scope)?.clone())));
-        differing.collect()
+        differences_by_node.collect()
     }
 
     /// The distinct descriptions of all differences, in any scope.

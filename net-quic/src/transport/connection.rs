@@ -43,12 +43,12 @@ pub(crate) async fn run(
     growth.observe(GroupId(0), established.hello.claim().standing.listed_at());
     let peer = shared.get_or_create_peer(node);
     let attach_future = async {
-        let position = lineage::run(shared, &connection, &peer, &mut established).await?;
-        let epochs = attach(shared, &connection, &peer, &established, is_dialer).await?;
-        Ok::<_, CloseReason>((epochs, position))
+        let peer_position = lineage::run(shared, &connection, &peer, &mut established).await?;
+        let queue_epochs = attach(shared, &connection, &peer, &established, is_dialer).await?;
+        Ok::<_, CloseReason>((queue_epochs, peer_position))
     };
     match attach_future.await {
-        Ok((epochs, position)) => {
+        Ok((queue_epochs, peer_position)) => {
             shared.stats.add(Counter::PeersConnected, 1);
             bulk::allow_transfer_streams(&connection, &shared.limits);
             tracing::info!(peer = %node, boot = %established.hello.boot, "connected");
@@ -57,13 +57,13 @@ pub(crate) async fn run(
                 &connection,
                 &peer,
                 established,
-                epochs,
-                position,
+                queue_epochs,
+                peer_position,
                 is_dialer,
             )
             .await;
             lineage::check_close_reason(shared, &connection, node);
-            if peer.detach_connection(&connection, epochs) {
+            if peer.detach_connection(&connection, queue_epochs) {
                 // The peer may have stopped to be restored from a copy, so store its position now.
                 shared.witness.changed.notify_one();
                 match graceful_close_reason(&connection) {
@@ -204,12 +204,12 @@ async fn serve(
     connection: &Connection,
     peer: &Arc<Peer>,
     established: EstablishedConnection,
-    epochs: [u64; 3],
-    position: PeerPosition,
+    queue_epochs: [u64; 3],
+    peer_position: PeerPosition,
     is_dialer: bool,
 ) -> CloseReason {
     let mut tasks: JoinSet<Result<(), CloseReason>> = JoinSet::new();
-    for (class_index, epoch) in epochs.into_iter().enumerate() {
+    for (class_index, epoch) in queue_epochs.into_iter().enumerate() {
         let peer = Arc::clone(peer);
         tasks.spawn(async move {
             peer.queues[class_index].drain(epoch).await;
@@ -238,19 +238,19 @@ async fn serve(
             stream = connection.accept_uni() => match stream {
                 Ok(stream) => {
                     let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
-                    let (opened_classes, position) = (Arc::clone(&opened_classes), Arc::clone(&position));
+                    let (opened_classes, peer_position) = (Arc::clone(&opened_classes), Arc::clone(&peer_position));
                     tasks.spawn(async move {
-                        read_stream(&shared, &peer, source, &position, stream, &opened_classes).await
+                        read_stream(&shared, &peer, source, &peer_position, stream, &opened_classes).await
                     });
                 }
                 Err(error) => return CloseReason::new(Counter::PeersLost, error.to_string()),
             },
             stream = connection.accept_bi() => match stream {
-                Ok((responses, stream)) => {
+                Ok((response_stream, stream)) => {
                     let task_shared = Arc::clone(shared);
                     // This task outlives the connection, so that data already received is still
                     // written.
-                    shared.spawn(bulk::receive(task_shared, peer.node, responses, stream));
+                    shared.spawn(bulk::receive(task_shared, peer.node, response_stream, stream));
                 }
                 Err(error) => return CloseReason::new(Counter::PeersLost, error.to_string()),
             },
@@ -298,7 +298,7 @@ async fn read_stream(
     shared: &Shared,
     peer: &Peer,
     source: MessageSource,
-    position: &AtomicU64,
+    peer_position: &AtomicU64,
     mut stream: RecvStream,
     opened_classes: &Mutex<[bool; 3]>,
 ) -> Result<(), CloseReason> {
@@ -340,7 +340,7 @@ async fn read_stream(
         let mut frame_count = 0;
         while let Some(frame) = frames.next()? {
             if let Some(announced_position) = lineage::position_in(&frame) {
-                position.fetch_max(announced_position, Relaxed);
+                peer_position.fetch_max(announced_position, Relaxed);
                 continue;
             }
             received_bytes += frame.len() + crate::transport::frame::PREFIX_BYTES;
@@ -418,9 +418,9 @@ async fn deliver(
     }
     match handler.deliver(peer, source.incarnation, batch).await {
         Ok(DeliveryOutcome::All) => Ok(()),
-        Ok(DeliveryOutcome::Stale(count)) => {
+        Ok(DeliveryOutcome::Stale(stale_count)) => {
             // Closing the connection counts one more.
-            shared.stats.add(Counter::StaleBoot, count as u64 - 1);
+            shared.stats.add(Counter::StaleBoot, stale_count as u64 - 1);
             Err(CloseReason::new(
                 Counter::StaleBoot,
                 "a frame from before the node's restart",

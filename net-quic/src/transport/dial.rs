@@ -72,11 +72,11 @@ pub(crate) async fn maintain_connection(shared: Arc<Shared>, peer: Arc<Peer>) {
         // Read the expiry before the handshake, during which the certificate may be reloaded.
         let own_expiry = *shared.not_after.borrow();
         let is_long_attempt = failed_attempts % LONG_ATTEMPT_EVERY == LONG_ATTEMPT_EVERY - 1;
-        let changed = peer.changed.notified();
+        let peer_changed = peer.changed.notified();
         let dial_result = tokio::select! {
             result = dial(&shared, &peer, &hosts, last_reached_address, is_long_attempt) => result,
             // The peer's addresses have changed, so abandon the attempt.
-            () = wait_for_address_change(&peer, &hosts, changed) => {
+            () = wait_for_address_change(&peer, &hosts, peer_changed) => {
                 backoff = backoff_min;
                 continue;
             }
@@ -108,12 +108,12 @@ pub(crate) async fn maintain_connection(shared: Arc<Shared>, peer: Arc<Peer>) {
                 }
             }
         }
-        let changed = peer.changed.notified();
+        let peer_changed = peer.changed.notified();
         let retry_delay = backoff.mul_f64(0.5 + 0.5 * shared.jitter());
         backoff = (backoff * 2).min(*shared.limits.backoff.end());
         tokio::select! {
             () = sleep(retry_delay) => {}
-            () = wait_for_address_change(&peer, &hosts, changed) => backoff = backoff_min,
+            () = wait_for_address_change(&peer, &hosts, peer_changed) => backoff = backoff_min,
         }
     }
 }
@@ -133,26 +133,26 @@ async fn wait_for_address_change(
 /// Waits until the peer is a member with at least one address.
 async fn wait_for_addresses(peer: &Peer) -> Vec<HostAddress> {
     loop {
-        let changed = peer.changed.notified();
+        let peer_changed = peer.changed.notified();
         let hosts = peer.hosts();
         if !hosts.is_empty() {
             return hosts;
         }
-        changed.await;
+        peer_changed.await;
     }
 }
 
 /// Waits until a member with a lower ID has been disconnected for the takeover delay.
 async fn wait_for_takeover(shared: &Shared, peer: &Peer) {
     loop {
-        let changed = peer.changed.notified();
+        let peer_changed = peer.changed.notified();
         if peer.is_connected() || !peer.is_member() {
-            changed.await;
+            peer_changed.await;
             continue;
         }
         tokio::select! {
             () = sleep(TAKEOVER_DELAY.mul_f64(1.0 + shared.jitter())) => return,
-            () = changed => {}
+            () = peer_changed => {}
         }
     }
 }
@@ -215,27 +215,27 @@ async fn dial(
         true => shared.limits.handshake_deadline,
         false => shared.limits.handshake_deadline.min(ATTEMPT_TIMEOUT),
     };
-    let connected = race::first_success(addresses, async |address| {
+    let connect_race = race::first_success(addresses, async |address| {
         let handshake_failed = |reason: String| CloseReason::new(Counter::HandshakeFailed, reason);
         let connecting = shared
             .quinn
             .connect_with(shared.dialer_config(), address, &server_name);
         let connecting = connecting.map_err(|error| handshake_failed(error.to_string()))?;
         let timeout_error = |_| CloseReason::new(Counter::HandshakeTimeout, "no handshake in time");
-        let connected = timeout(deadline, connecting).await.map_err(timeout_error)?;
-        connected.map_err(|error| match error {
+        let connect_result = timeout(deadline, connecting).await.map_err(timeout_error)?;
+        connect_result.map_err(|error| match error {
             quinn::ConnectionError::TransportError(error) => handshake_failed(error.to_string()),
             other => CloseReason::new(Counter::PeersLost, other.to_string()),
         })
     });
-    let connection = connected.await.map_err(most_informative_failure)?;
-    let established = match shared.check_revoked(&connection) {
+    let connection = connect_race.await.map_err(most_informative_failure)?;
+    let handshake_result = match shared.check_revoked(&connection) {
         Ok(()) => {
             handshake::run_as_dialer(&connection, &shared.hello(), &shared.limits, peer.node).await
         }
-        Err(revoked) => Err(revoked),
+        Err(close_reason) => Err(close_reason),
     };
-    match established {
+    match handshake_result {
         Ok(established) => Ok((connection, established)),
         Err(close_reason) => {
             close_reason.close_connection(&connection);

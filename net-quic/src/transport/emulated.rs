@@ -120,16 +120,16 @@ impl AsyncUdpSocket for EmulatedSocket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let count = ready!(self.socket.poll_recv(context, buffers, meta))?;
+        let datagram_count = ready!(self.socket.poll_recv(context, buffers, meta))?;
         if self.control.is_active() {
-            for datagram in &mut meta[..count] {
+            for datagram in &mut meta[..datagram_count] {
                 if !self.control.receives_from(datagram.addr) {
                     // Quinn ignores empty datagrams.
                     datagram.len = 0;
                 }
             }
         }
-        Poll::Ready(Ok(count))
+        Poll::Ready(Ok(datagram_count))
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -240,7 +240,7 @@ impl DelayLine {
             due_at = queue
                 .last_due_by_address
                 .get(&to)
-                .map_or(due_at, |last| due_at.max(*last));
+                .map_or(due_at, |last_due_at| due_at.max(*last_due_at));
             queue.last_due_by_address.insert(to, due_at);
         }
         queue.last_sequence += 1;
@@ -266,7 +266,7 @@ impl DelayLine {
     fn run(&self, socket: &dyn AsyncUdpSocket) {
         let mut queue = self.lock();
         while !queue.is_closed {
-            let Some(first) = queue.packets.peek() else {
+            let Some(first_packet) = queue.packets.peek() else {
                 queue.last_due_by_address.clear();
                 queue = self
                     .changed
@@ -274,7 +274,9 @@ impl DelayLine {
                     .unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
-            let time_until_due = first.due_at.saturating_duration_since(Instant::now());
+            let time_until_due = first_packet
+                .due_at
+                .saturating_duration_since(Instant::now());
             if !time_until_due.is_zero() {
                 let wait_result = self.changed.wait_timeout(queue, time_until_due);
                 queue = wait_result.unwrap_or_else(PoisonError::into_inner).0;

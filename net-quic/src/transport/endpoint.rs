@@ -94,10 +94,15 @@ impl Endpoint {
         tenancy: Tenancy,
         witness: Arc<Witness>,
     ) -> Result<Self, NetError> {
-        let (name, limits) = (config.identity.name(), config.limits);
-        if (name.cluster, name.role) != (config.cluster, Role::Node(config.node)) {
+        let (certificate_info, limits) = (config.identity.name(), config.limits);
+        if (certificate_info.cluster, certificate_info.role)
+            != (config.cluster, Role::Node(config.node))
+        {
             return Err(NetError::WrongIdentity {
-                found: format!("{} of cluster {}", name.role, name.cluster),
+                found: format!(
+                    "{} of cluster {}",
+                    certificate_info.role, certificate_info.cluster
+                ),
                 expected: format!("node/{} of cluster {}", config.node, config.cluster),
             });
         }
@@ -133,11 +138,11 @@ impl Endpoint {
             bootstrap: Arc::default(),
             cluster_settings: Arc::default(),
             witness,
-            handshakes: AtomicUsize::new(0),
+            handshake_count: AtomicUsize::new(0),
             handshakes_by_address: ConnectionCounts::default(),
             clients_by_certificate: ConnectionCounts::default(),
-            clients: AtomicUsize::new(0),
-            not_after: watch::Sender::new(name.not_after),
+            client_count: AtomicUsize::new(0),
+            not_after: watch::Sender::new(certificate_info.not_after),
             revoked: watch::Sender::new(RevokedCertificates::from_crls(config.identity.revoked())?),
             snapshot_write_permits: Arc::new(Semaphore::new(CONCURRENT_SNAPSHOTS_MAX)),
             address_book: Mutex::default(),
@@ -300,12 +305,12 @@ impl Endpoint {
                     shared.set_membership(&membership);
                     shared.update_address_book(|book| book.set_group_zero(membership));
                 }
-                let mut changed = timeout(REMOVAL_GRACE, membership_rx.changed()).await;
-                if changed.is_err() {
+                let mut change_result = timeout(REMOVAL_GRACE, membership_rx.changed()).await;
+                if change_result.is_err() {
                     shared.update_address_book(AddressBook::end_grace_period);
-                    changed = Ok(membership_rx.changed().await);
+                    change_result = Ok(membership_rx.changed().await);
                 }
-                if !matches!(changed, Ok(Ok(()))) {
+                if !matches!(change_result, Ok(Ok(()))) {
                     return;
                 }
             }
@@ -334,13 +339,13 @@ impl Endpoint {
         });
     }
 
-    /// Follows the membership of a group other than group 0, and dials its members too. `initial_disk`
+    /// Follows the membership of a group other than group 0, and dials its members too. `initial_disk_of`
     /// returns the disk with which a node bootstrapped the group, which the log does not record.
     pub(crate) fn follow_other_group(
         &self,
         group_id: GroupId,
         mut membership_rx: watch::Receiver<Option<Arc<Group>>>,
-        initial_disk: Box<dyn Fn(NodeId) -> Option<DiskId> + Send + Sync>,
+        initial_disk_of: Box<dyn Fn(NodeId) -> Option<DiskId> + Send + Sync>,
     ) {
         self.bootstrap()
             .follow_membership(group_id, membership_rx.clone());
@@ -352,7 +357,7 @@ impl Endpoint {
                 // connection. The group that readmitted the node with it may no longer run here. A
                 // node's first disk needs no listing.
                 let peer = shared.peer_table.find(member.node);
-                if let Some(disk) = initial_disk(member.node)
+                if let Some(disk) = initial_disk_of(member.node)
                     && peer.is_some_and(|peer| peer.has_other_first_disk(disk))
                 {
                     member.disk = disk;
@@ -369,10 +374,10 @@ impl Endpoint {
             }
         };
         self.shared.spawn(async move {
-            let all_members = |group: &Group| {
-                let members = &group.members;
-                let voting = members.voters.iter().chain(&members.outgoing);
-                voting.chain(&members.learners).cloned().collect::<Vec<_>>()
+            let all_members = |membership: &Group| {
+                let members = &membership.members;
+                let voters = members.voters.iter().chain(&members.outgoing);
+                voters.chain(&members.learners).cloned().collect::<Vec<_>>()
             };
             let mut previous_members = Vec::<Member>::new();
             loop {
@@ -398,14 +403,14 @@ impl Endpoint {
                         .chain(previous_members)
                         .collect(),
                 );
-                let changed = match timeout(REMOVAL_GRACE, membership_rx.changed()).await {
-                    Ok(changed) => changed,
+                let change_result = match timeout(REMOVAL_GRACE, membership_rx.changed()).await {
+                    Ok(change_result) => change_result,
                     Err(_) => {
                         update_address_book(current_members.clone());
                         membership_rx.changed().await
                     }
                 };
-                if changed.is_err() {
+                if change_result.is_err() {
                     break;
                 }
                 // Keep the previous members for a while, because a removed leader still waits for
@@ -418,6 +423,7 @@ impl Endpoint {
 
     /// Registers `inbound` as the handler for messages of `group`, and returns the sending side.
     /// Frames for a group without a handler are dropped and counted.
+    #[doc(alias = "register_group")]
     pub fn peers<M: Wire + Send + 'static>(
         &self,
         group: GroupId,
@@ -483,10 +489,10 @@ impl Endpoint {
         &self,
         group: GroupId,
         gateway: impl Gateway,
-        inspect: impl Fn() -> String + Send + Sync + 'static,
+        status_fn: impl Fn() -> String + Send + Sync + 'static,
         watch: Watch,
     ) {
-        let service = Service::of_group(gateway, Box::new(inspect), watch);
+        let service = Service::of_group(gateway, Box::new(status_fn), watch);
         let services = &self.shared.services_by_group;
         let mut services = services.write().unwrap_or_else(PoisonError::into_inner);
         services.insert(group, Arc::new(service));
@@ -494,24 +500,24 @@ impl Endpoint {
 
     /// Starts serving a host's clients, routing each request to the gateway that was registered
     /// with [`serve_group`](Self::serve_group). Requests without a group go to group 0. While that
-    /// is not running, status requests get the text of `inspect`.
+    /// is not running, status requests get the text of `status_fn`.
     ///
     /// Not generic, or the client connection loop would be compiled again in every program that
     /// starts a host.
-    pub(crate) fn serve_groups(&self, inspect: StatusFn) {
-        let service: Arc<dyn Serve> = Arc::new(Service::for_host(inspect));
+    pub(crate) fn serve_groups(&self, status_fn: StatusFn) {
+        let service: Arc<dyn Serve> = Arc::new(Service::for_host(status_fn));
         let slot = &self.shared.service;
         *slot.write().unwrap_or_else(PoisonError::into_inner) = Some(service);
     }
 
     /// Starts serving clients: requests go to `gateway`, and status requests get the text of
-    /// `inspect`. Until this call, clients are rejected.
+    /// `status_fn`. Until this call, clients are rejected.
     pub fn serve(
         &self,
         gateway: impl Gateway,
-        inspect: impl Fn() -> String + Send + Sync + 'static,
+        status_fn: impl Fn() -> String + Send + Sync + 'static,
     ) {
-        let service: Arc<dyn Serve> = Arc::new(Service::new(gateway, Box::new(inspect)));
+        let service: Arc<dyn Serve> = Arc::new(Service::new(gateway, Box::new(status_fn)));
         let slot = &self.shared.service;
         *slot.write().unwrap_or_else(PoisonError::into_inner) = Some(service);
     }
@@ -527,12 +533,14 @@ impl Endpoint {
 
     /// The remaining validity of this node's certificate. Zero if it has expired.
     #[must_use]
+    #[doc(alias = "certificate_expires_in")]
     pub fn certificate_expires(&self) -> Duration {
         self.shared.certificate_expires_in()
     }
 
     /// The nodes that are currently connected.
     #[must_use]
+    #[doc(alias = "connected_nodes")]
     pub fn connected(&self) -> Vec<NodeId> {
         self.shared.connected()
     }
@@ -560,7 +568,7 @@ impl Endpoint {
         self.shared.closing.send_replace(true);
         let clients_disconnected = async {
             let mut closing = self.shared.closing.subscribe();
-            let client_count = &self.shared.clients;
+            let client_count = &self.shared.client_count;
             while client_count.load(std::sync::atomic::Ordering::Acquire) > 0 {
                 if closing.changed().await.is_err() {
                     return;

@@ -12,9 +12,9 @@ use tokio::{sync::Notify, task::yield_now};
 pub(crate) type UnflushedPeer = (Arc<Peer>, [bool; 3]);
 
 /// Flushes the marked queues and clears their marks.
-pub(crate) fn flush(unflushed: &mut UnflushedPeer) {
-    let (peer, queues) = unflushed;
-    for (queue, needs_flush) in peer.queues.iter().zip(queues) {
+pub(crate) fn flush(unflushed_peer: &mut UnflushedPeer) {
+    let (peer, flush_flags) = unflushed_peer;
+    for (queue, needs_flush) in peer.queues.iter().zip(flush_flags) {
         if std::mem::take(needs_flush) {
             queue.flush();
         }
@@ -35,21 +35,21 @@ impl Flusher {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         let was_empty = scheduled_peers.is_empty();
-        for (peer, queues) in batch {
-            let queues = std::mem::take(queues);
-            if queues == [false; 3] {
+        for (peer, flush_flags) in batch {
+            let flush_flags = std::mem::take(flush_flags);
+            if flush_flags == [false; 3] {
                 continue;
             }
             match scheduled_peers
                 .iter_mut()
                 .find(|(scheduled_peer, _)| scheduled_peer.node == peer.node)
             {
-                Some((_, scheduled_queues)) => {
-                    for (is_scheduled, needs_flush) in scheduled_queues.iter_mut().zip(queues) {
+                Some((_, scheduled_flags)) => {
+                    for (is_scheduled, needs_flush) in scheduled_flags.iter_mut().zip(flush_flags) {
                         *is_scheduled |= needs_flush;
                     }
                 }
-                None => scheduled_peers.push((Arc::clone(peer), queues)),
+                None => scheduled_peers.push((Arc::clone(peer), flush_flags)),
             }
         }
         let should_wake = was_empty && !scheduled_peers.is_empty();
@@ -70,8 +70,8 @@ impl Flusher {
                     .lock()
                     .unwrap_or_else(PoisonError::into_inner),
             );
-            for mut unflushed in unflushed_peers {
-                flush(&mut unflushed);
+            for mut unflushed_peer in unflushed_peers {
+                flush(&mut unflushed_peer);
             }
         }
     }

@@ -43,7 +43,7 @@ pub(crate) enum FrameError {
 #[derive(Debug)]
 pub(crate) struct FrameSplitter {
     input: Bytes,
-    partial: Vec<u8>,
+    partial_frame: Vec<u8>,
     max_frame_bytes: u32,
 }
 
@@ -51,7 +51,7 @@ impl FrameSplitter {
     pub(crate) fn new(max_bytes: u32) -> Self {
         Self {
             input: Bytes::new(),
-            partial: Vec::new(),
+            partial_frame: Vec::new(),
             max_frame_bytes: max_bytes,
         }
     }
@@ -67,12 +67,12 @@ impl FrameSplitter {
 
     /// The deadline extension that the partial frame has earned with the bytes received so far.
     fn deadline_extension(&self) -> Duration {
-        Duration::from_secs_f64(self.partial.len() as f64 / BYTES_PER_SECOND_MIN as f64)
+        Duration::from_secs_f64(self.partial_frame.len() as f64 / BYTES_PER_SECOND_MIN as f64)
     }
 
     /// Whether a frame is partially received.
     pub(crate) fn has_partial_frame(&self) -> bool {
-        !self.partial.is_empty()
+        !self.partial_frame.is_empty()
     }
 
     fn parse_length(&self, prefix: &[u8]) -> Result<usize, FrameError> {
@@ -87,7 +87,7 @@ impl FrameSplitter {
 
     /// Returns the next complete frame, if any.
     pub(crate) fn next(&mut self) -> Result<Option<Bytes>, FrameError> {
-        if self.partial.is_empty() {
+        if self.partial_frame.is_empty() {
             if self.input.len() >= PREFIX_BYTES {
                 let length = self.parse_length(&self.input)?;
                 if self.input.len() >= PREFIX_BYTES + length {
@@ -99,19 +99,19 @@ impl FrameSplitter {
             self.buffer_partial(usize::MAX);
             return Ok(None);
         }
-        if self.partial.len() < PREFIX_BYTES {
-            self.buffer_partial(PREFIX_BYTES - self.partial.len());
-            if self.partial.len() < PREFIX_BYTES {
+        if self.partial_frame.len() < PREFIX_BYTES {
+            self.buffer_partial(PREFIX_BYTES - self.partial_frame.len());
+            if self.partial_frame.len() < PREFIX_BYTES {
                 return Ok(None);
             }
         }
-        let frame_length = PREFIX_BYTES + self.parse_length(&self.partial)?;
+        let frame_length = PREFIX_BYTES + self.parse_length(&self.partial_frame)?;
         self.reserve(frame_length);
-        self.buffer_partial(frame_length - self.partial.len());
-        if self.partial.len() < frame_length {
+        self.buffer_partial(frame_length - self.partial_frame.len());
+        if self.partial_frame.len() < frame_length {
             return Ok(None);
         }
-        let mut frame = std::mem::take(&mut self.partial);
+        let mut frame = std::mem::take(&mut self.partial_frame);
         if frame.capacity() / 4 * 3 > frame_length {
             // The frame may be retained for a long time, so release the excess capacity.
             frame.shrink_to_fit();
@@ -122,24 +122,25 @@ impl FrameSplitter {
     }
 
     fn reserve(&mut self, frame_length: usize) {
-        let buffered_bytes = self.partial.len() + self.input.len();
+        let buffered_bytes = self.partial_frame.len() + self.input.len();
         let (capacity, target_capacity) = (
-            self.partial.capacity(),
+            self.partial_frame.capacity(),
             frame_length.min(RESERVE_FACTOR * buffered_bytes),
         );
         // Reserve the full size as soon as that is allowed: a later reallocation would copy more.
         if capacity < buffered_bytes.min(frame_length)
             || (capacity < frame_length && target_capacity == frame_length)
         {
-            self.partial
-                .reserve_exact(target_capacity - self.partial.len());
+            self.partial_frame
+                .reserve_exact(target_capacity - self.partial_frame.len());
         }
     }
 
     fn buffer_partial(&mut self, max_bytes: usize) {
-        let count = max_bytes.min(self.input.len());
-        self.partial.extend_from_slice(&self.input[..count]);
-        self.input.advance(count);
+        let byte_count = max_bytes.min(self.input.len());
+        self.partial_frame
+            .extend_from_slice(&self.input[..byte_count]);
+        self.input.advance(byte_count);
     }
 }
 
@@ -164,10 +165,10 @@ impl FrameReader {
 
     /// Returns the stream and the bytes already read past the last frame.
     pub(crate) fn into_parts(self) -> (RecvStream, Bytes) {
-        let rest = if self.splitter.partial.is_empty() {
+        let rest = if self.splitter.partial_frame.is_empty() {
             self.splitter.input
         } else {
-            self.splitter.partial.into()
+            self.splitter.partial_frame.into()
         };
         (self.stream, rest)
     }
@@ -206,9 +207,9 @@ impl FrameReader {
             let started_at = *self.frame_started_at.get_or_insert_with(Instant::now);
             let expires_at = deadline::after(started_at, self.frame_timeout)
                 + self.splitter.deadline_extension();
-            let read = self.stream.read_chunk(READ_BYTES_MAX, true);
-            let read = tokio::time::timeout_at(expires_at, read);
-            let chunk = read.await.map_err(|_| FrameError::Slow)??;
+            let read_future = self.stream.read_chunk(READ_BYTES_MAX, true);
+            let read_future = tokio::time::timeout_at(expires_at, read_future);
+            let chunk = read_future.await.map_err(|_| FrameError::Slow)??;
             if chunk.is_none() {
                 return Err(FrameError::Torn);
             }
@@ -249,18 +250,18 @@ mod tests {
 
     #[test]
     fn frames_are_the_same_however_the_bytes_arrive() {
-        let sent: [&[u8]; 4] = [b"a", b"two words", b"x", &[7; 300]];
-        let bytes = stream_of(&sent);
+        let sent_frames: [&[u8]; 4] = [b"a", b"two words", b"x", &[7; 300]];
+        let bytes = stream_of(&sent_frames);
         for chunk_bytes in 1..=bytes.len() {
             let mut splitter = FrameSplitter::new(300);
-            let mut received = Vec::new();
+            let mut received_frames = Vec::new();
             for chunk in bytes.chunks(chunk_bytes) {
                 splitter.add(Bytes::copy_from_slice(chunk));
                 while let Some(frame) = splitter.next().expect("well formed") {
-                    received.push(frame.to_vec());
+                    received_frames.push(frame.to_vec());
                 }
             }
-            assert_eq!(received, sent, "in steps of {chunk_bytes}");
+            assert_eq!(received_frames, sent_frames, "in steps of {chunk_bytes}");
             assert!(!splitter.has_partial_frame());
         }
     }
@@ -291,18 +292,18 @@ mod tests {
             let Some((chunk_bytes, bytes)) = bytes.split_first() else {
                 return;
             };
-            let unsplit = split_frames(bytes, bytes.len().max(1));
+            let single_chunk_result = split_frames(bytes, bytes.len().max(1));
             assert_eq!(
                 split_frames(bytes, usize::from(*chunk_bytes).max(1)),
-                unsplit
+                single_chunk_result
             );
             assert!(
-                unsplit
+                single_chunk_result
                     .0
                     .iter()
                     .all(|frame| (1..=40).contains(&frame.len()))
             );
-            let consumed_bytes: usize = unsplit
+            let consumed_bytes: usize = single_chunk_result
                 .0
                 .iter()
                 .map(|frame| PREFIX_BYTES + frame.len())
@@ -322,7 +323,7 @@ mod tests {
             splitter.next(),
             Err(FrameError::Oversize(u32::MAX))
         ));
-        assert_eq!(splitter.partial.capacity(), 0);
+        assert_eq!(splitter.partial_frame.capacity(), 0);
     }
 
     #[test]
@@ -341,16 +342,16 @@ mod tests {
             splitter.add(vec![7; 4000].into());
         }
         assert!(matches!(splitter.next(), Ok(None)));
-        assert_eq!(splitter.partial.capacity(), PREFIX_BYTES + (64 << 10));
+        assert_eq!(splitter.partial_frame.capacity(), PREFIX_BYTES + (64 << 10));
     }
 
     #[test]
     fn a_large_length_alone_allocates_nothing_ahead() {
         let mut splitter = FrameSplitter::new(1 << 30);
-        let mut start = (1u32 << 30).to_le_bytes().to_vec();
-        start.push(1);
-        splitter.add(start.into());
+        let mut frame_start = (1u32 << 30).to_le_bytes().to_vec();
+        frame_start.push(1);
+        splitter.add(frame_start.into());
         assert!(matches!(splitter.next(), Ok(None)));
-        assert!(splitter.partial.capacity() < 1 << 10);
+        assert!(splitter.partial_frame.capacity() < 1 << 10);
     }
 }

@@ -63,14 +63,16 @@ impl<M: Wire + Send + 'static, I: Inbound<M>> Deliver for TypedHandler<M, I> {
         Box::pin(async move {
             let mut frames = frames.drain(..);
             while let Some(frame) = frames.next() {
-                let bytes = frame.len();
+                let encoded_bytes = frame.len();
                 let message = M::decode(frame)?;
                 // Check every message, because the peer may have restarted during the previous
                 // await.
                 if !peer.is_current_incarnation(incarnation) {
                     return Ok(DeliveryOutcome::Stale(1 + frames.len()));
                 }
-                self.inbound.receive(peer.node, message, bytes).await;
+                self.inbound
+                    .receive(peer.node, message, encoded_bytes)
+                    .await;
             }
             Ok(DeliveryOutcome::All)
         })

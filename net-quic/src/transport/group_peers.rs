@@ -85,7 +85,8 @@ impl<M: Wire> Peers<M> {
     ) -> bool {
         let group = self.group;
         let stats = &self.shared.stats;
-        let Some((peer, queues)) = unflushed_entry(&mut self.unflushed_peers, &self.shared, to)
+        let Some((peer, flush_flags)) =
+            unflushed_entry(&mut self.unflushed_peers, &self.shared, to)
         else {
             stats.add(Counter::DroppedUnreachable, 1);
             return true;
@@ -105,10 +106,13 @@ impl<M: Wire> Peers<M> {
             },
         );
         match push_result {
-            PushResult::Queued { bytes, dropped } => {
-                queues[index_of_class(class)] = true;
+            PushResult::Queued {
+                bytes,
+                dropped: dropped_count,
+            } => {
+                flush_flags[index_of_class(class)] = true;
                 stats.record_sent(class, bytes);
-                stats.add(Counter::DroppedFull, dropped as u64);
+                stats.add(Counter::DroppedFull, dropped_count as u64);
             }
             PushResult::Closed => stats.add(Counter::DroppedUnreachable, 1),
             PushResult::Oversize(length) if length <= max_bytes => return false,
@@ -139,7 +143,7 @@ impl<M: Wire + Send + 'static> Transport<M> for Peers<M> {
         debug_assert!(
             self.unflushed_peers
                 .iter()
-                .all(|(_, queues)| *queues == [false; CLASSES.len()])
+                .all(|(_, flush_flags)| *flush_flags == [false; CLASSES.len()])
         );
     }
 

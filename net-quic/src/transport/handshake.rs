@@ -82,45 +82,52 @@ pub(crate) fn peer_name(connection: &Connection, own_hello: &Hello) -> Result<Na
     let leaf = chain
         .first()
         .ok_or_else(|| unnamed_error("no certificate was presented".into()))?;
-    let name = Name::of(leaf).map_err(|error| unnamed_error(error.to_string()))?;
-    if name.cluster != own_hello.cluster {
-        let reason = format!("the certificate belongs to cluster {}", name.cluster);
+    let certificate_info = Name::of(leaf).map_err(|error| unnamed_error(error.to_string()))?;
+    if certificate_info.cluster != own_hello.cluster {
+        let reason = format!(
+            "the certificate belongs to cluster {}",
+            certificate_info.cluster
+        );
         return Err(CloseReason::new(Counter::WrongCluster, reason));
     }
-    Ok(name)
+    Ok(certificate_info)
 }
 
 /// Checks a hello against the certificate, and returns the negotiated wire version.
-fn check_hello(name: Name, hello: &Hello, ours: &Hello) -> Result<u8, CloseReason> {
-    if hello.cluster != ours.cluster {
+fn check_hello(
+    certificate_info: Name,
+    hello: &Hello,
+    own_hello: &Hello,
+) -> Result<u8, CloseReason> {
+    if hello.cluster != own_hello.cluster {
         let reason = format!("the hello names cluster {}", hello.cluster);
         return Err(CloseReason::new(Counter::WrongCluster, reason));
     }
-    let certified_node = match name.role {
+    let certified_node = match certificate_info.role {
         Role::Node(node) => node,
         _ => NodeId(0),
     };
     if hello.node != certified_node {
         let reason = format!(
             "a certificate of {} claims to be node {}",
-            name.role, hello.node
+            certificate_info.role, hello.node
         );
         return Err(CloseReason::new(Counter::IdentityMismatch, reason));
     }
-    newest_common_version(&ours.versions, &hello.versions).ok_or_else(|| {
-        let (theirs, ours) = (&hello.versions, &ours.versions);
+    newest_common_version(&own_hello.versions, &hello.versions).ok_or_else(|| {
+        let (peer_versions, own_versions) = (&hello.versions, &own_hello.versions);
         let reason = format!(
             "it speaks wire versions {} to {}, this node {} to {}: upgrade the older one",
-            theirs.start(),
-            theirs.end(),
-            ours.start(),
-            ours.end()
+            peer_versions.start(),
+            peer_versions.end(),
+            own_versions.start(),
+            own_versions.end()
         );
         CloseReason::new(Counter::UnknownVersion, reason)
     })
 }
 
-async fn write_hello(send: &mut SendStream, own_hello: &Hello) -> Result<(), CloseReason> {
+async fn write_hello(send_stream: &mut SendStream, own_hello: &Hello) -> Result<(), CloseReason> {
     let mut bytes = Vec::new();
     let mut push_frame = |payload: &[u8]| {
         bytes.extend_from_slice(&(payload.len() as u32).to_le_bytes());
@@ -135,7 +142,7 @@ async fn write_hello(send: &mut SendStream, own_hello: &Hello) -> Result<(), Clo
     }
     let lost_error =
         |error: quinn::WriteError| CloseReason::new(Counter::PeersLost, error.to_string());
-    send.write_all(&bytes).await.map_err(lost_error)
+    send_stream.write_all(&bytes).await.map_err(lost_error)
 }
 
 async fn read_hello(frames: &mut FrameReader, deadline: Duration) -> Result<Hello, CloseReason> {
@@ -171,10 +178,10 @@ async fn read_hello(frames: &mut FrameReader, deadline: Duration) -> Result<Hell
 
 async fn with_deadline<T>(
     deadline: Duration,
-    work: impl Future<Output = Result<T, CloseReason>>,
+    hello_exchange: impl Future<Output = Result<T, CloseReason>>,
 ) -> Result<T, CloseReason> {
     let timeout_error = || CloseReason::new(Counter::HandshakeTimeout, "no hello in time");
-    timeout(deadline, work)
+    timeout(deadline, hello_exchange)
         .await
         .unwrap_or_else(|_| Err(timeout_error()))
 }
@@ -191,20 +198,27 @@ pub(crate) async fn run_as_dialer(
     limits: &Limits,
     expected_node: NodeId,
 ) -> Result<EstablishedConnection, CloseReason> {
-    let name = peer_name(connection, own_hello)?;
-    if name.role != Role::Node(expected_node) {
+    let certificate_info = peer_name(connection, own_hello)?;
+    if certificate_info.role != Role::Node(expected_node) {
         let reason = format!(
             "dialed node {expected_node}, but got a certificate of {}",
-            name.role
+            certificate_info.role
         );
         return Err(CloseReason::new(Counter::IdentityMismatch, reason));
     }
     with_deadline(limits.handshake_deadline, async {
-        let (mut send, recv) = connection.open_bi().await.map_err(connection_lost)?;
-        write_hello(&mut send, own_hello).await?;
-        let mut frames = FrameReader::new(recv, Hello::BYTES, limits.handshake_deadline);
+        let (mut send_stream, recv_stream) = connection.open_bi().await.map_err(connection_lost)?;
+        write_hello(&mut send_stream, own_hello).await?;
+        let mut frames = FrameReader::new(recv_stream, Hello::BYTES, limits.handshake_deadline);
         let hello = read_hello(&mut frames, limits.handshake_deadline).await?;
-        establish(name, hello, own_hello, send, frames, limits)
+        establish(
+            certificate_info,
+            hello,
+            own_hello,
+            send_stream,
+            frames,
+            limits,
+        )
     })
     .await
 }
@@ -213,42 +227,49 @@ pub(crate) async fn run_as_dialer(
 /// treats that reply as acceptance, so `admit` runs first.
 pub(crate) async fn run_as_listener<T>(
     connection: &Connection,
-    name: Name,
+    certificate_info: Name,
     own_hello: &Hello,
     limits: &Limits,
     admit: impl FnOnce() -> Result<T, CloseReason>,
 ) -> Result<(EstablishedConnection, T), CloseReason> {
     with_deadline(limits.handshake_deadline, async {
-        let (send, recv) = connection.accept_bi().await.map_err(connection_lost)?;
-        let mut frames = FrameReader::new(recv, Hello::BYTES, limits.handshake_deadline);
+        let (send_stream, recv_stream) = connection.accept_bi().await.map_err(connection_lost)?;
+        let mut frames = FrameReader::new(recv_stream, Hello::BYTES, limits.handshake_deadline);
         let hello = read_hello(&mut frames, limits.handshake_deadline).await?;
-        let mut established = establish(name, hello, own_hello, send, frames, limits)?;
+        let mut established = establish(
+            certificate_info,
+            hello,
+            own_hello,
+            send_stream,
+            frames,
+            limits,
+        )?;
         // Close with the reason before the stream is dropped. Otherwise the dialer would see the
         // end of the stream first, and report that.
-        let admitted =
+        let admission =
             admit().inspect_err(|close_reason| close_reason.close_connection(connection))?;
         write_hello(&mut established.send, own_hello).await?;
-        Ok((established, admitted))
+        Ok((established, admission))
     })
     .await
 }
 
 fn establish(
-    name: Name,
+    certificate_info: Name,
     hello: Hello,
     own_hello: &Hello,
-    send: SendStream,
+    send_stream: SendStream,
     mut frames: FrameReader,
     limits: &Limits,
 ) -> Result<EstablishedConnection, CloseReason> {
-    let version = check_hello(name, &hello, own_hello)?;
+    let version = check_hello(certificate_info, &hello, own_hello)?;
     frames.set_limits(limits.frame_bytes_max, limits.frame_deadline);
     Ok(EstablishedConnection {
-        name,
+        name: certificate_info,
         hello,
         sent_claim: own_hello.claim_kind(),
         version,
-        send,
+        send: send_stream,
         frames,
     })
 }
@@ -266,9 +287,9 @@ mod tests {
     /// Several tasks notice a lost connection, and any of them may report it first.
     #[test]
     fn a_stream_whose_connection_is_lost_reports_the_cause() {
-        let lost = ReadError::ConnectionLost(quinn::ConnectionError::TimedOut);
+        let read_error = ReadError::ConnectionLost(quinn::ConnectionError::TimedOut);
         assert_eq!(
-            CloseReason::from(FrameError::Lost(lost)).reason,
+            CloseReason::from(FrameError::Lost(read_error)).reason,
             "timed out"
         );
     }
@@ -303,23 +324,29 @@ mod tests {
         let accepting = async { server.accept().await.unwrap().await };
         let (dialer_connection, connection) = tokio::try_join!(connecting, accepting).unwrap();
         let admit = || {
-            let sent_frames = || connection.stats().frame_tx.stream;
+            let sent_frame_count = || connection.stats().frame_tx.stream;
             for _ in 0..50 {
-                if sent_frames() > 0 {
+                if sent_frame_count() > 0 {
                     break;
                 }
                 // Give other threads time to send anything that has been written.
                 std::thread::sleep(Duration::from_millis(1));
             }
-            Ok(sent_frames())
+            Ok(sent_frame_count())
         };
-        let (name, listener_hello, dialer_hello) = (
+        let (certificate_result, listener_hello, dialer_hello) = (
             peer_name(&connection, &hello(node)),
             hello(node),
             hello(NodeId(0)),
         );
         let (listener_result, dialer_result) = tokio::join!(
-            run_as_listener(&connection, name.unwrap(), &listener_hello, &limits, admit),
+            run_as_listener(
+                &connection,
+                certificate_result.unwrap(),
+                &listener_hello,
+                &limits,
+                admit
+            ),
             run_as_dialer(&dialer_connection, &dialer_hello, &limits, node),
         );
         assert_eq!(listener_result.unwrap().1, 0);

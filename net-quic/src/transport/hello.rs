@@ -200,11 +200,11 @@ impl Hello {
 
 /// The newest wire version that both ends support.
 pub(crate) fn newest_common_version(
-    ours: &RangeInclusive<u8>,
-    theirs: &RangeInclusive<u8>,
+    own_versions: &RangeInclusive<u8>,
+    peer_versions: &RangeInclusive<u8>,
 ) -> Option<u8> {
-    let newest = *ours.end().min(theirs.end());
-    (newest >= *ours.start().max(theirs.start())).then_some(newest)
+    let newest_version = *own_versions.end().min(peer_versions.end());
+    (newest_version >= *own_versions.start().max(peer_versions.start())).then_some(newest_version)
 }
 
 #[cfg(test)]
@@ -243,20 +243,21 @@ mod tests {
                 let mut claim = Claim::new(disk, standing);
                 claim.logs = logs;
                 let versions = 1..=DETAILS_SINCE;
-                let sent = Hello {
+                let sent_hello = Hello {
                     versions,
                     ..hello()
                 }
                 .with_claim(&claim);
-                let mut decoded = Hello::decode(&Bytes::copy_from_slice(&sent.encode())).unwrap();
-                decoded.listed_at = decoded.listed_at.and(sent.listed_at);
-                let frame = decoded
+                let mut decoded_hello =
+                    Hello::decode(&Bytes::copy_from_slice(&sent_hello.encode())).unwrap();
+                decoded_hello.listed_at = decoded_hello.listed_at.and(sent_hello.listed_at);
+                let frame = decoded_hello
                     .details
-                    .and(sent.details)
+                    .and(sent_hello.details)
                     .map(|details| details.encode());
-                decoded.details = frame.map(|frame| ClaimDetails::decode(&frame).unwrap());
+                decoded_hello.details = frame.map(|frame| ClaimDetails::decode(&frame).unwrap());
                 assert_eq!(
-                    (decoded.claim(), decoded.versions),
+                    (decoded_hello.claim(), decoded_hello.versions),
                     (claim, 1..=DETAILS_SINCE)
                 );
             }

@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn unusable_address_is_rejected_by_name() {
-        for (text, expected) in [
+        for (text, expected_text) in [
             ("0.0.0.0:7000", "to listen at"),
             ("[::]:7000", "to listen at"),
             ("[::ffff:0.0.0.0]:7000", "to listen at"),
@@ -212,7 +212,7 @@ mod tests {
             ("", "no port"),
         ] {
             let error = text.parse::<HostAddress>().unwrap_err().to_string();
-            assert!(error.contains(expected), "{text}: {error}");
+            assert!(error.contains(expected_text), "{text}: {error}");
         }
     }
 

@@ -41,8 +41,8 @@ impl fmt::Debug for LinkControl {
         let rules = self.rules();
         f.debug_struct("LinkControl")
             .field("all", &rules.default_quality)
-            .field("cut_out", &rules.cut_out)
-            .field("cut_in", &rules.cut_in)
+            .field("cut_out", &rules.cut_outgoing_nodes)
+            .field("cut_in", &rules.cut_incoming_nodes)
             .finish_non_exhaustive()
     }
 }
@@ -61,12 +61,12 @@ struct LinkQuality {
 
 struct Rules {
     rng: Pcg64,
-    nodes: SortedMap<SocketAddr, NodeId>,
+    nodes_by_address: SortedMap<SocketAddr, NodeId>,
     default_quality: LinkQuality,
     client_quality: LinkQuality,
     quality_by_node: SortedMap<NodeId, LinkQuality>,
-    cut_out: SortedSet<NodeId>,
-    cut_in: SortedSet<NodeId>,
+    cut_outgoing_nodes: SortedSet<NodeId>,
+    cut_incoming_nodes: SortedSet<NodeId>,
     is_deaf: bool,
     is_mute: bool,
     /// The largest IP packet that the socket sends, in bytes.
@@ -105,12 +105,12 @@ impl LinkControl {
     pub fn new(seed: u64) -> Self {
         let rules = Rules {
             rng: Pcg64::seed_from_u64(seed),
-            nodes: SortedMap::new(),
+            nodes_by_address: SortedMap::new(),
             default_quality: LinkQuality::default(),
             client_quality: LinkQuality::default(),
             quality_by_node: SortedMap::new(),
-            cut_out: SortedSet::new(),
-            cut_in: SortedSet::new(),
+            cut_outgoing_nodes: SortedSet::new(),
+            cut_incoming_nodes: SortedSet::new(),
             is_deaf: false,
             is_mute: false,
             mtu: None,
@@ -178,7 +178,7 @@ impl LinkControl {
     pub(crate) fn set_members(&self, members: impl IntoIterator<Item = (NodeId, SocketAddr)>) {
         let members = members.into_iter();
         let members = members.map(|(node, address)| (canonical(address), node));
-        self.rules().nodes = members.collect();
+        self.rules().nodes_by_address = members.collect();
     }
 
     /// Wraps a socket in these links.
@@ -209,7 +209,7 @@ impl LinkControl {
         if rules.mtu.is_some_and(|mtu| bytes > mtu) {
             return None;
         }
-        let quality = rules.quality(rules.nodes.get(&address));
+        let quality = rules.quality(rules.nodes_by_address.get(&address));
         let Some(bandwidth) = quality.bandwidth else {
             return Some(Duration::ZERO);
         };
@@ -221,18 +221,19 @@ impl LinkControl {
         if backlog_delay > QUEUE_DELAY_MIN.max(2 * quality.delay) {
             return None;
         }
-        let wait = backlog_delay + Duration::from_secs_f64(8.0 * bytes as f64 / bandwidth);
-        rules.busy_until.insert(address, now + wait);
-        Some(wait)
+        let transmit_delay =
+            backlog_delay + Duration::from_secs_f64(8.0 * bytes as f64 / bandwidth);
+        rules.busy_until.insert(address, now + transmit_delay);
+        Some(transmit_delay)
     }
 
     /// Whether packets from `address` are received.
     pub(crate) fn receives_from(&self, address: SocketAddr) -> bool {
         let rules = self.rules();
-        let Some(node) = rules.nodes.get(&canonical(address)) else {
+        let Some(node) = rules.nodes_by_address.get(&canonical(address)) else {
             return true;
         };
-        !rules.is_deaf && !rules.cut_in.contains(node)
+        !rules.is_deaf && !rules.cut_incoming_nodes.contains(node)
     }
 
     fn rules(&self) -> MutexGuard<'_, Rules> {
@@ -249,8 +250,8 @@ impl Rules {
         self.is_deaf
             || self.is_mute
             || self.mtu.is_some()
-            || !self.cut_out.is_empty()
-            || !self.cut_in.is_empty()
+            || !self.cut_outgoing_nodes.is_empty()
+            || !self.cut_incoming_nodes.is_empty()
             || self.client_quality != perfect_quality
             || self.default_quality != perfect_quality
             || self
@@ -274,8 +275,8 @@ impl Rules {
             copies: [None, None],
             may_overtake: false,
         };
-        let quality = match self.nodes.get(&canonical(address)) {
-            Some(node) if self.is_mute || self.cut_out.contains(node) => return LOST,
+        let quality = match self.nodes_by_address.get(&canonical(address)) {
+            Some(node) if self.is_mute || self.cut_outgoing_nodes.contains(node) => return LOST,
             node => self.quality(node),
         };
         if quality == LinkQuality::default() {
@@ -310,18 +311,18 @@ impl Rules {
         match *words {
             ["cut", node] => {
                 let node = parse_node(node)?;
-                self.cut_out.insert(node);
-                self.cut_in.insert(node);
+                self.cut_outgoing_nodes.insert(node);
+                self.cut_incoming_nodes.insert(node);
             }
-            ["cut", node, "out"] => drop(self.cut_out.insert(parse_node(node)?)),
-            ["cut", node, "in"] => drop(self.cut_in.insert(parse_node(node)?)),
+            ["cut", node, "out"] => drop(self.cut_outgoing_nodes.insert(parse_node(node)?)),
+            ["cut", node, "in"] => drop(self.cut_incoming_nodes.insert(parse_node(node)?)),
             ["mute"] => self.is_mute = true,
             ["deaf"] => self.is_deaf = true,
             ["isolate"] => (self.is_mute, self.is_deaf) = (true, true),
             ["heal", node] => {
                 let node = parse_node(node)?;
-                self.cut_out.remove(&node);
-                self.cut_in.remove(&node);
+                self.cut_outgoing_nodes.remove(&node);
+                self.cut_incoming_nodes.remove(&node);
             }
             ["heal"] => self.heal(),
             ["clear"] => {
@@ -345,8 +346,8 @@ impl Rules {
     }
 
     fn heal(&mut self) {
-        self.cut_out.clear();
-        self.cut_in.clear();
+        self.cut_outgoing_nodes.clear();
+        self.cut_incoming_nodes.clear();
         (self.is_mute, self.is_deaf) = (false, false);
     }
 
@@ -375,12 +376,12 @@ impl Rules {
             }
             "loss" | "dup" | "reorder" => {
                 let fraction = parse_fraction(value)?;
-                let field: fn(&mut LinkQuality) -> &mut f64 = match property {
+                let select_field: fn(&mut LinkQuality) -> &mut f64 = match property {
                     "loss" => |quality| &mut quality.loss,
                     "dup" => |quality| &mut quality.duplication,
                     _ => |quality| &mut quality.reordering,
                 };
-                Box::new(move |quality| *field(quality) = fraction)
+                Box::new(move |quality| *select_field(quality) = fraction)
             }
             _ => return Err(UNKNOWN_COMMAND_HINT.into()),
         };
@@ -440,7 +441,7 @@ fn parse_bandwidth(text: &str) -> Result<f64, String> {
         let (digits, scale) = scaled.unwrap_or((&number, 1.0));
         Some(digits.parse::<f64>().ok()? * scale)
     };
-    let bandwidth = parse().filter(|bits| (1e4..=1e12).contains(bits));
+    let bandwidth = parse().filter(|bits_per_second| (1e4..=1e12).contains(bits_per_second));
     bandwidth.ok_or_else(|| {
         format!("`{text}` is not a bandwidth from 10kbit to 1000Gbit, such as 100Mbit")
     })
@@ -484,33 +485,35 @@ mod tests {
 
     #[test]
     fn isolation_spares_clients_and_healing_ends_it() {
-        let (link, node, client) = links_and_addresses();
+        let (link, node_address, client_address) = links_and_addresses();
         assert!(!link.is_active());
         link.command("isolate").unwrap();
-        assert!(is_lost(&link, node) && !link.receives_from(node));
-        assert!(!is_lost(&link, client) && link.receives_from(client));
+        assert!(is_lost(&link, node_address) && !link.receives_from(node_address));
+        assert!(!is_lost(&link, client_address) && link.receives_from(client_address));
         link.command("heal").unwrap();
-        assert!(!is_lost(&link, node) && link.receives_from(node) && !link.is_active());
+        assert!(
+            !is_lost(&link, node_address) && link.receives_from(node_address) && !link.is_active()
+        );
     }
 
     #[test]
     fn a_cut_may_be_one_way() {
-        let (link, node, _) = links_and_addresses();
+        let (link, node_address, _) = links_and_addresses();
         link.command("cut 2 out").unwrap();
-        assert!(is_lost(&link, node) && link.receives_from(node));
+        assert!(is_lost(&link, node_address) && link.receives_from(node_address));
         link.command("heal 2").unwrap();
         link.command("cut 2 in").unwrap();
-        assert!(!is_lost(&link, node) && !link.receives_from(node));
+        assert!(!is_lost(&link, node_address) && !link.receives_from(node_address));
     }
 
     #[test]
     fn healing_a_cut_leaves_the_delay() {
-        let (link, node, _) = links_and_addresses();
+        let (link, node_address, _) = links_and_addresses();
         link.command("delay 20ms±2ms").unwrap();
         link.command("isolate").unwrap();
         link.command("heal").unwrap();
         for _ in 0..1000 {
-            let delay = link.draw_delivery(node).copies[0].unwrap();
+            let delay = link.draw_delivery(node_address).copies[0].unwrap();
             assert!((18..=22).contains(&delay.as_millis()), "{delay:?}");
         }
     }
@@ -518,9 +521,9 @@ mod tests {
     #[test]
     fn loss_is_drawn_at_its_rate_and_the_same_from_the_same_seed() {
         let count_lost = || {
-            let (link, node, _) = links_and_addresses();
+            let (link, node_address, _) = links_and_addresses();
             link.command("loss 10%").unwrap();
-            (0..10_000).filter(|_| is_lost(&link, node)).count()
+            (0..10_000).filter(|_| is_lost(&link, node_address)).count()
         };
         assert!((850..1150).contains(&count_lost()));
         assert_eq!(count_lost(), count_lost());
@@ -537,7 +540,7 @@ mod tests {
 
     #[test]
     fn invalid_command_changes_nothing_and_is_named_in_the_error() {
-        let (link, node, _) = links_and_addresses();
+        let (link, node_address, _) = links_and_addresses();
         for command in [
             "",
             "cut",
@@ -558,29 +561,32 @@ mod tests {
             assert_eq!(error.command, command);
             assert!(!link.is_active(), "{command}");
         }
-        assert_eq!(link.draw_delivery(node), PacketDelivery::CLEAN);
+        assert_eq!(link.draw_delivery(node_address), PacketDelivery::CLEAN);
     }
 
     #[test]
     fn the_mtu_includes_the_headers() {
-        let (link, node, _) = links_and_addresses();
+        let (link, node_address, _) = links_and_addresses();
         link.command("mtu 1500").unwrap();
         assert!(link.is_active());
-        let delays = [1472, 1473].map(|bytes| link.enqueue(node, bytes, Instant::now()));
+        let delays = [1472, 1473].map(|bytes| link.enqueue(node_address, bytes, Instant::now()));
         assert_eq!(delays, [Some(Duration::ZERO), None]);
     }
 
     #[test]
     fn a_limited_link_spaces_packets_and_drops_those_beyond_its_queue() {
-        let (link, node, client) = links_and_addresses();
+        let (link, node_address, client_address) = links_and_addresses();
         link.command("bandwidth 12Mbit").unwrap();
         let (now, ms) = (Instant::now(), Duration::from_millis);
         let delays: Vec<_> = (0..100)
-            .filter_map(|_| link.enqueue(node, 1472, now))
+            .filter_map(|_| link.enqueue(node_address, 1472, now))
             .collect();
         assert_eq!(delays, (1..=51).map(ms).collect::<Vec<_>>());
-        assert_eq!(link.enqueue(client, 1472, now), Some(Duration::ZERO));
-        assert_eq!(link.enqueue(node, 1472, now + ms(41)), Some(ms(11)));
-        assert_eq!(link.enqueue(node, 1472, now + ms(900)), Some(ms(1)));
+        assert_eq!(
+            link.enqueue(client_address, 1472, now),
+            Some(Duration::ZERO)
+        );
+        assert_eq!(link.enqueue(node_address, 1472, now + ms(41)), Some(ms(11)));
+        assert_eq!(link.enqueue(node_address, 1472, now + ms(900)), Some(ms(1)));
     }
 }

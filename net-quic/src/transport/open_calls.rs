@@ -12,8 +12,8 @@ impl OpenCalls {
     /// only while it holds fewer slots than are free, so unresponsive groups leave slots to the
     /// others.
     pub(crate) fn may_begin(&self, group: Option<GroupId>, free_slots: usize) -> bool {
-        let in_flight = group.and_then(|group| self.0.get(&group));
-        in_flight.is_none_or(|in_flight| *in_flight < free_slots)
+        let call_count = group.and_then(|group| self.0.get(&group));
+        call_count.is_none_or(|call_count| *call_count < free_slots)
     }
 
     pub(crate) fn begin(&mut self, group: Option<GroupId>) {
@@ -24,10 +24,10 @@ impl OpenCalls {
 
     pub(crate) fn end(&mut self, group: Option<GroupId>) {
         if let Some(group) = group
-            && let Some(in_flight) = self.0.get_mut(&group)
+            && let Some(call_count) = self.0.get_mut(&group)
         {
-            *in_flight -= 1;
-            if *in_flight == 0 {
+            *call_count -= 1;
+            if *call_count == 0 {
                 self.0.remove(&group);
             }
         }

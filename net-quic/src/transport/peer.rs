@@ -111,12 +111,12 @@ impl PeerState {
     ) -> Result<(), Rejection> {
         let rosters = policy.admissions.rosters();
         let rosters = rosters.as_deref();
-        let check_admission = |claim, previous| {
+        let check_admission = |claim, previous_claim| {
             admit(
                 rosters,
                 node,
                 claim,
-                PeerHistory::new(policy.bootstrap_disk, previous),
+                PeerHistory::new(policy.bootstrap_disk, previous_claim),
             )
         };
         let other_disk_claim = self
@@ -392,9 +392,10 @@ impl Peer {
             boot: hello.boot,
             is_dialed_by_lower_id,
         };
-        let previous = state.current.replace(new_current);
-        let previous = previous.map(|old| (old.connection, is_same_disk && old.boot == hello.boot));
-        let is_same_incarnation = previous
+        let previous_connection = state.current.replace(new_current);
+        let previous_connection =
+            previous_connection.map(|old| (old.connection, is_same_disk && old.boot == hello.boot));
+        let is_same_incarnation = previous_connection
             .as_ref()
             .map(|(_, is_same_incarnation)| *is_same_incarnation);
         let has_restarted = is_same_incarnation
@@ -403,9 +404,9 @@ impl Peer {
             });
         let (mut epochs, mut unfinished_frames) = ([0; 3], Vec::new());
         for ((queue, stream), epoch) in self.queues.iter().zip(streams).zip(&mut epochs) {
-            let (new_epoch, unfinished) = queue.replace(stream);
+            let (new_epoch, unfinished_batch) = queue.replace(stream);
             *epoch = new_epoch;
-            unfinished_frames.extend(unfinished);
+            unfinished_frames.extend(unfinished_batch);
         }
         self.announced_positions
             .iter()
@@ -415,7 +416,7 @@ impl Peer {
         Ok(AdoptedConnection {
             epochs,
             unfinished_frames,
-            previous,
+            previous: previous_connection,
             has_restarted,
         })
     }

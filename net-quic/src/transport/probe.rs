@@ -83,6 +83,6 @@ fn explain_alert(alert: AlertDescription) -> String {
 pub(crate) fn respond(shared: &Shared, connection: &Connection) {
     match shared.check_revoked(connection) {
         Ok(()) => connection.close(close::CLOSED, b"the certificate is accepted"),
-        Err(revoked) => revoked.close_connection(connection),
+        Err(close_reason) => close_reason.close_connection(connection),
     }
 }

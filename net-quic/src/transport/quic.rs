@@ -168,8 +168,8 @@ mod tests {
         let authority = ClusterCa::generate(ClusterId(7)).unwrap();
         let identity = authority.issue(Role::Node(NodeId(1))).unwrap();
         let config = Arc::new(endpoint_config(&identity));
-        let server = Arc::new(server_config(&identity, &Limits::default()).unwrap());
-        let mut node = quinn_proto::Endpoint::new(config, Some(server), true, None);
+        let listener_config = Arc::new(server_config(&identity, &Limits::default()).unwrap());
+        let mut node = quinn_proto::Endpoint::new(config, Some(listener_config), true, None);
         // Generate connection IDs as the previous incarnation did.
         let mut connection_id_key = [0; 8];
         connection_id_key

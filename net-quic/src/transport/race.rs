@@ -39,9 +39,9 @@ mod tests {
 
     #[tokio::test]
     async fn first_response_wins_and_a_silent_address_delays_no_other() {
-        let attempted = RefCell::new(Vec::new());
+        let attempted_candidates = RefCell::new(Vec::new());
         let winner = first_success(vec![1, 2, 3, 4], async |candidate| {
-            attempted.borrow_mut().push(candidate);
+            attempted_candidates.borrow_mut().push(candidate);
             match candidate {
                 1 => pending().await,
                 2 => Err("refused"),
@@ -49,7 +49,7 @@ mod tests {
             }
         });
         assert_eq!(winner.await, Ok(3));
-        assert_eq!(*attempted.borrow(), [1, 2, 3]);
+        assert_eq!(*attempted_candidates.borrow(), [1, 2, 3]);
     }
 
     #[tokio::test]

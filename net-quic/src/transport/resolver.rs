@@ -39,8 +39,8 @@ pub struct SystemResolver;
 impl Resolver for SystemResolver {
     fn resolve<'a>(&'a self, name: &'a str, port: u16) -> LookUp<'a> {
         #[cfg(feature = "simulation")]
-        if let Some(resolved) = crate::simulation::resolve(name, port) {
-            return Box::pin(std::future::ready(resolved));
+        if let Some(lookup_result) = crate::simulation::resolve(name, port) {
+            return Box::pin(std::future::ready(lookup_result));
         }
         Box::pin(async move { Ok(tokio::net::lookup_host((name, port)).await?.collect()) })
     }
@@ -49,7 +49,7 @@ impl Resolver for SystemResolver {
 /// Caches the latest addresses of each host name.
 pub(crate) struct HostNameCache {
     resolver: RwLock<Arc<dyn Resolver>>,
-    names: Mutex<SortedMap<HostAddress, CacheEntry>>,
+    entries_by_host: Mutex<SortedMap<HostAddress, CacheEntry>>,
 }
 
 /// The cache entry of one name.
@@ -74,7 +74,9 @@ impl CacheEntry {
 
 impl fmt::Debug for HostNameCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.names().keys()).finish()
+        f.debug_list()
+            .entries(self.entries_by_host().keys())
+            .finish()
     }
 }
 
@@ -82,7 +84,7 @@ impl Default for HostNameCache {
     fn default() -> Self {
         Self {
             resolver: RwLock::new(Arc::new(SystemResolver)),
-            names: Mutex::default(),
+            entries_by_host: Mutex::default(),
         }
     }
 }
@@ -93,18 +95,20 @@ impl HostNameCache {
         *slot.write().unwrap_or_else(PoisonError::into_inner) = resolver;
     }
 
-    fn names(&self) -> MutexGuard<'_, SortedMap<HostAddress, CacheEntry>> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+    fn entries_by_host(&self) -> MutexGuard<'_, SortedMap<HostAddress, CacheEntry>> {
+        self.entries_by_host
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The cached socket addresses of `hosts`, in order and without duplicates.
     pub(crate) fn cached_addresses(&self, hosts: &[HostAddress]) -> Vec<SocketAddr> {
-        let names = self.names();
+        let entries_by_host = self.entries_by_host();
         let mut addresses = Vec::new();
         for host in hosts {
-            let resolved = names.get(host).map(|entry| &entry.addresses[..]);
-            let resolved = resolved.unwrap_or_default();
-            for address in host.socket().iter().chain(resolved) {
+            let resolved_addresses = entries_by_host.get(host).map(|entry| &entry.addresses[..]);
+            let resolved_addresses = resolved_addresses.unwrap_or_default();
+            for address in host.socket().iter().chain(resolved_addresses) {
                 if !addresses.contains(address) {
                     addresses.push(*address);
                 }
@@ -146,9 +150,9 @@ impl HostNameCache {
     ) -> Result<Vec<SocketAddr>, String> {
         let deadline = Instant::now() + FIRST_LOOKUP_TIMEOUT;
         loop {
-            let resolved = self.resolve(hosts).await;
-            if !resolved.is_empty() {
-                return Ok(resolved);
+            let addresses = self.resolve(hosts).await;
+            if !addresses.is_empty() {
+                return Ok(addresses);
             }
             let (are_lookups_done, reason) = self.describe_unresolved(hosts);
             if are_lookups_done || Instant::now() >= deadline {
@@ -159,10 +163,10 @@ impl HostNameCache {
 
     /// Returns whether all lookups of `hosts` have completed, and why there is no address.
     fn describe_unresolved(&self, hosts: &[HostAddress]) -> (bool, String) {
-        let names = self.names();
+        let entries_by_host = self.entries_by_host();
         let mut are_lookups_done = true;
         let reasons = hosts.iter().filter_map(|host| {
-            let (host_name, entry) = (host.name()?, names.get(host)?);
+            let (host_name, entry) = (host.name()?, entries_by_host.get(host)?);
             let reason = match (entry.lookup_in_flight(), &entry.last_error) {
                 (Some(_), _) => {
                     are_lookups_done = false;
@@ -182,27 +186,27 @@ impl HostNameCache {
     /// Starts a lookup unless one is in flight, because each can block a thread until the system
     /// resolver times out.
     fn start_lookup(self: &Arc<Self>, host: &HostAddress) -> watch::Receiver<()> {
-        let mut names = self.names();
-        let entry = names.entry(host.clone()).or_default();
+        let mut entries_by_host = self.entries_by_host();
+        let entry = entries_by_host.entry(host.clone()).or_default();
         if let Some(in_flight) = entry.lookup_in_flight() {
             return in_flight.clone();
         }
         let (done_tx, in_flight) = watch::channel(());
         entry.in_flight = Some(in_flight.clone());
-        drop(names);
+        drop(entries_by_host);
         let resolver = Arc::clone(&self.resolver.read().unwrap_or_else(PoisonError::into_inner));
         let (cache, host) = (Arc::clone(self), host.clone());
         tokio::spawn(async move {
-            let resolved = match host.name() {
+            let lookup_result = match host.name() {
                 Some(name) => resolver.resolve(name, host.port()).await,
                 None => Ok(Vec::new()),
             };
-            let mut names = cache.names();
-            let entry = names.entry(host.clone()).or_default();
+            let mut entries_by_host = cache.entries_by_host();
+            let entry = entries_by_host.entry(host.clone()).or_default();
             entry.in_flight = None;
-            let last_error = match resolved {
-                Ok(resolved) if !resolved.is_empty() => {
-                    entry.addresses = resolved;
+            let last_error = match lookup_result {
+                Ok(addresses) if !addresses.is_empty() => {
+                    entry.addresses = addresses;
                     None
                 }
                 Ok(_) => Some("it has no address".to_owned()),
@@ -212,7 +216,7 @@ impl HostNameCache {
                 tracing::warn!(%host, "the host name cannot be resolved: {reason}");
             }
             entry.last_error = last_error;
-            drop(names);
+            drop(entries_by_host);
             drop(done_tx);
         });
         in_flight
@@ -229,8 +233,8 @@ mod tests {
 
     impl Resolver for FixedResolver {
         fn resolve<'a>(&'a self, _: &'a str, _: u16) -> LookUp<'a> {
-            let configured = self.0.lock().unwrap().clone();
-            Box::pin(async move { configured.ok_or_else(|| io::Error::other("no such host")) })
+            let addresses = self.0.lock().unwrap().clone();
+            Box::pin(async move { addresses.ok_or_else(|| io::Error::other("no such host")) })
         }
     }
 
@@ -296,7 +300,9 @@ mod tests {
     #[tokio::test]
     async fn the_systems_hosts_file_is_read() {
         let cache = Arc::<HostNameCache>::default();
-        let resolved = cache.resolve(&["localhost:7".parse().unwrap()]).await;
-        assert!(!resolved.is_empty() && resolved.iter().all(|address| address.ip().is_loopback()));
+        let addresses = cache.resolve(&["localhost:7".parse().unwrap()]).await;
+        assert!(
+            !addresses.is_empty() && addresses.iter().all(|address| address.ip().is_loopback())
+        );
     }
 }

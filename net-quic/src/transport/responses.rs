@@ -180,18 +180,18 @@ impl ResponseAssembler {
         remaining_bytes: u64,
         bytes: &[u8],
     ) -> Result<Option<ClientResponse>, consensus_core::DecodeError> {
-        let assembled = self.0.entry(id).or_default();
-        let received_bytes = (assembled.len() + bytes.len()) as u64;
+        let assembled_bytes = self.0.entry(id).or_default();
+        let received_bytes = (assembled_bytes.len() + bytes.len()) as u64;
         if received_bytes.saturating_add(remaining_bytes) > RESPONSE_BYTES_MAX as u64 {
             let description = "a response in parts";
             return Err(consensus_core::DecodeError::OutOfRange { what: description });
         }
-        assembled.extend_from_slice(bytes);
+        assembled_bytes.extend_from_slice(bytes);
         if remaining_bytes > 0 {
             return Ok(None);
         }
-        let assembled = self.0.remove(&id).unwrap_or_default();
-        ClientResponse::decode(assembled.into()).map(Some)
+        let assembled_bytes = self.0.remove(&id).unwrap_or_default();
+        ClientResponse::decode(assembled_bytes.into()).map(Some)
     }
 
     /// Discards the parts of a call that is no longer awaited.
@@ -207,16 +207,16 @@ mod tests {
 
     const FRAME_BYTES: usize = 8 << 20;
 
-    fn done_response(id: u64, bytes: usize) -> ClientResponse {
+    fn done_response(id: u64, byte_count: usize) -> ClientResponse {
         ClientResponse::Done {
             id,
-            result: vec![id as u8; bytes].into(),
+            result: vec![id as u8; byte_count].into(),
         }
     }
 
     /// Drains the queue and returns the responses that a client would receive, in order.
     fn drain_responses(queue: &mut ResponseQueue, frame_bytes_max: usize) -> Vec<ClientResponse> {
-        let (mut received, mut assembler) = (Vec::new(), ResponseAssembler::default());
+        let (mut received_responses, mut assembler) = (Vec::new(), ResponseAssembler::default());
         while !queue.is_empty() {
             queue.refill();
             let mut splitter = FrameSplitter::new(frame_bytes_max as u32);
@@ -225,13 +225,13 @@ mod tests {
             while let Some(frame) = splitter.next().unwrap() {
                 match ClientResponse::decode(frame).unwrap() {
                     ClientResponse::Part { id, left, bytes } => {
-                        received.extend(assembler.add(id, left, &bytes).unwrap());
+                        received_responses.extend(assembler.add(id, left, &bytes).unwrap());
                     }
-                    complete => received.push(complete),
+                    response => received_responses.push(response),
                 }
             }
         }
-        received
+        received_responses
     }
 
     #[test]
@@ -245,9 +245,9 @@ mod tests {
         ] {
             queue.add(&response);
         }
-        let received = drain_responses(&mut queue, FRAME_BYTES);
+        let received_responses = drain_responses(&mut queue, FRAME_BYTES);
         assert_eq!(
-            received,
+            received_responses,
             [
                 done_response(2, 10),
                 done_response(4, 20),
@@ -263,9 +263,9 @@ mod tests {
         let mut queue = ResponseQueue::new(FRAME_BYTES, false);
         queue.add(&done_response(1, FRAME_BYTES));
         queue.add(&done_response(2, FRAME_BYTES - PART_OVERHEAD_BYTES));
-        let received = drain_responses(&mut queue, FRAME_BYTES);
+        let received_responses = drain_responses(&mut queue, FRAME_BYTES);
         assert_eq!(
-            received,
+            received_responses,
             [
                 ClientResponse::Unknown { id: 1 },
                 done_response(2, FRAME_BYTES - PART_OVERHEAD_BYTES)

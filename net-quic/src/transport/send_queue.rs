@@ -44,9 +44,9 @@ struct State {
 /// Frames that have not been offered to the stream yet.
 #[derive(Debug, Default)]
 struct PendingFrames {
-    /// The frames without their large payloads. Bytes before `start` have been dropped.
+    /// The frames without their large payloads. Bytes before `start_offset` have been dropped.
     buffer: Vec<u8>,
-    start: usize,
+    start_offset: usize,
     /// The size of each frame in `buffer`.
     frame_sizes: VecDeque<usize>,
     /// The large payloads, each with its offset in `buffer`. All peers and the log share them.
@@ -58,7 +58,7 @@ struct PendingFrames {
 
 impl PendingFrames {
     const fn bytes(&self) -> usize {
-        self.buffer.len() - self.start + self.payload_bytes
+        self.buffer.len() - self.start_offset + self.payload_bytes
     }
 
     /// Adds a frame and returns its size with the prefix, or its length if that exceeds `max_bytes`.
@@ -94,23 +94,24 @@ impl PendingFrames {
     fn trim(&mut self, bytes_max: usize) -> usize {
         let mut dropped_count = 0;
         while self.bytes() > bytes_max && self.frame_sizes.len() > 1 {
-            self.start += self.frame_sizes.pop_front().unwrap_or(0);
-            // A payload follows its frame's prefix, so one at `start` ends the dropped frame.
-            let start = self.start;
-            while let Some((_, payload)) =
-                self.payloads.pop_front_if(|(offset, _)| *offset <= start)
+            self.start_offset += self.frame_sizes.pop_front().unwrap_or(0);
+            // A payload follows its frame's prefix, so one at `start_offset` ends the dropped frame.
+            let start_offset = self.start_offset;
+            while let Some((_, payload)) = self
+                .payloads
+                .pop_front_if(|(offset, _)| *offset <= start_offset)
             {
                 self.payload_bytes -= payload.len();
             }
             dropped_count += 1;
         }
         // Compact only after `bytes_max` bytes were dropped, so that the cost of the move is amortized.
-        if self.start > bytes_max {
-            let start = std::mem::take(&mut self.start);
-            self.buffer.drain(..start);
+        if self.start_offset > bytes_max {
+            let start_offset = std::mem::take(&mut self.start_offset);
+            self.buffer.drain(..start_offset);
             self.payloads
                 .iter_mut()
-                .for_each(|(offset, _)| *offset -= start);
+                .for_each(|(offset, _)| *offset -= start_offset);
         }
         dropped_count
     }
@@ -118,13 +119,13 @@ impl PendingFrames {
     /// Moves all frames to `chunks`.
     fn take(&mut self, chunks: &mut Vec<Bytes>) {
         let mut buffer = Bytes::from(std::mem::take(&mut self.buffer));
-        buffer.advance(self.start);
+        buffer.advance(self.start_offset);
         self.last_batch_bytes = buffer.len().min(PREALLOCATED_BYTES_MAX);
         // Interleave slices of the buffer with the shared payloads, in stream order, without
         // copying.
         for (offset, payload) in self.payloads.drain(..) {
             let preceding_bytes =
-                buffer.split_to(offset - std::mem::replace(&mut self.start, offset));
+                buffer.split_to(offset - std::mem::replace(&mut self.start_offset, offset));
             chunks.extend([preceding_bytes, payload]);
         }
         chunks.push(buffer);
@@ -135,7 +136,7 @@ impl PendingFrames {
         self.buffer.clear();
         self.frame_sizes.clear();
         self.payloads.clear();
-        (self.start, self.payload_bytes) = (0, 0);
+        (self.start_offset, self.payload_bytes) = (0, 0);
     }
 }
 
@@ -156,7 +157,7 @@ pub(crate) enum PushResult {
 #[derive(Debug)]
 pub(crate) struct UnfinishedBatch {
     stream: SendStream,
-    rest: Vec<Bytes>,
+    unwritten_chunks: Vec<Bytes>,
 }
 
 impl UnfinishedBatch {
@@ -164,9 +165,9 @@ impl UnfinishedBatch {
     pub(crate) async fn write(self) {
         let Self {
             mut stream,
-            mut rest,
+            mut unwritten_chunks,
         } = self;
-        let _ = stream.write_all_chunks(&mut rest).await;
+        let _ = stream.write_all_chunks(&mut unwritten_chunks).await;
     }
 }
 
@@ -206,9 +207,12 @@ impl SendQueue {
     /// dropped, except for a partly written batch, which the caller must finish.
     pub(crate) fn replace(&self, stream: SendStream) -> (u64, Option<UnfinishedBatch>) {
         let mut state = self.lock();
-        let rest = std::mem::take(&mut state.current_batch);
+        let unwritten_chunks = std::mem::take(&mut state.current_batch);
         let previous_stream = state.stream.replace(stream);
-        let unfinished_batch = previous_stream.map(|stream| UnfinishedBatch { stream, rest });
+        let unfinished_batch = previous_stream.map(|stream| UnfinishedBatch {
+            stream,
+            unwritten_chunks,
+        });
         state.clear();
         state.epoch += 1;
         let epoch = state.epoch;
@@ -217,7 +221,8 @@ impl SendQueue {
         self.drain_wakeup.notify_waiters();
         (
             epoch,
-            unfinished_batch.filter(|unfinished_batch| !unfinished_batch.rest.is_empty()),
+            unfinished_batch
+                .filter(|unfinished_batch| !unfinished_batch.unwritten_chunks.is_empty()),
         )
     }
 
@@ -248,8 +253,11 @@ impl SendQueue {
         let queue_bytes_max = state.bytes_max;
         match state.pending_frames.push(max_bytes, encode) {
             Ok(bytes) => {
-                let dropped = state.pending_frames.trim(queue_bytes_max);
-                PushResult::Queued { bytes, dropped }
+                let dropped_count = state.pending_frames.trim(queue_bytes_max);
+                PushResult::Queued {
+                    bytes,
+                    dropped: dropped_count,
+                }
             }
             Err(length) => PushResult::Oversize(length),
         }

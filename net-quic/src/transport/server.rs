@@ -103,7 +103,7 @@ pub(crate) type StatusFn = Box<dyn Fn() -> String + Send + Sync>;
 
 pub(crate) struct Service<G> {
     gateway: G,
-    inspect: StatusFn,
+    status_fn: StatusFn,
     /// Whether this is a multi-group node. Requests without a group then go to group 0, if it runs
     /// here.
     is_host: bool,
@@ -111,20 +111,20 @@ pub(crate) struct Service<G> {
 }
 
 impl<G> Service<G> {
-    pub(crate) const fn new(gateway: G, inspect: StatusFn) -> Self {
+    pub(crate) const fn new(gateway: G, status_fn: StatusFn) -> Self {
         Self {
             gateway,
-            inspect,
+            status_fn,
             is_host: false,
             watch: None,
         }
     }
 
     /// The service of one group on a multi-group node. `watch` observes its replica.
-    pub(crate) const fn of_group(gateway: G, inspect: StatusFn, watch: Watch) -> Self {
+    pub(crate) const fn of_group(gateway: G, status_fn: StatusFn, watch: Watch) -> Self {
         Self {
             gateway,
-            inspect,
+            status_fn,
             is_host: false,
             watch: Some(watch),
         }
@@ -132,10 +132,10 @@ impl<G> Service<G> {
 }
 
 impl Service<NoReplicaGateway> {
-    pub(crate) const fn for_host(inspect: StatusFn) -> Self {
+    pub(crate) const fn for_host(status_fn: StatusFn) -> Self {
         Self {
             gateway: NoReplicaGateway,
-            inspect,
+            status_fn,
             is_host: true,
             watch: None,
         }
@@ -193,9 +193,9 @@ impl<G: Gateway> Serve for Service<G> {
         request: ClientRequest,
     ) -> Dispatch {
         match dispatch_request(&*self, shared, role, request) {
-            Dispatch::Pending(id, pending) => {
+            Dispatch::Pending(id, pending_request) => {
                 let pending_response =
-                    async move { handle_request(&self.gateway, id, pending).await };
+                    async move { handle_request(&self.gateway, id, pending_request).await };
                 Dispatch::Pending(id, Pending::Routed(Box::pin(pending_response)))
             }
             completed @ Dispatch::Completed(_) => completed,
@@ -215,15 +215,16 @@ async fn serve<G: Gateway>(
     established: EstablishedConnection,
 ) -> Option<CloseReason> {
     let EstablishedConnection {
-        name,
+        name: certificate_info,
         hello,
         version,
         mut frames,
-        send,
+        send: send_stream,
         ..
     } = established;
     let supports_views = version >= VIEWS_SINCE;
-    let mut responses = ResponseWriter::new(send, hello.frame_bytes_max, supports_views);
+    let mut response_writer =
+        ResponseWriter::new(send_stream, hello.frame_bytes_max, supports_views);
     let mut view_rx = shared.view.subscribe();
     // Send the current view to the new client first.
     view_rx.mark_changed();
@@ -231,7 +232,7 @@ async fn serve<G: Gateway>(
     tokio::pin!(view_update);
     // The groups that this client has addressed, and a leader watch for each.
     let (mut watched_groups, mut leader_changes) = (BTreeSet::new(), FuturesUnordered::new());
-    let mut calls = FuturesUnordered::new();
+    let mut calls_in_flight = FuturesUnordered::new();
     let mut open_calls = OpenCalls::default();
     let mut closing = shared.closing.subscribe();
     let mut is_reading = true;
@@ -246,17 +247,17 @@ async fn serve<G: Gateway>(
     let mut has_responded = false;
     loop {
         if mem::take(&mut has_responded) {
-            if service.is_host && !calls.is_empty() {
+            if service.is_host && !calls_in_flight.is_empty() {
                 // Other groups may be about to respond too. Yield, so that their responses share a
                 // packet.
                 yield_now().await;
             }
-            while let Some(Some((group, response))) = calls.next().now_or_never() {
+            while let Some(Some((group, response))) = calls_in_flight.next().now_or_never() {
                 open_calls.end(group);
-                responses.add(&response);
+                response_writer.add(&response);
             }
         }
-        while calls.len() < shared.limits.calls && responses.has_room() {
+        while calls_in_flight.len() < shared.limits.calls && response_writer.has_room() {
             let Some(request) = requests.next() else {
                 break;
             };
@@ -273,31 +274,32 @@ async fn serve<G: Gateway>(
             }
             // Per-group accounting is needed only on a multi-group node.
             let group = service.is_host.then(|| group.unwrap_or_default());
-            let free_slots = shared.limits.calls - calls.len();
-            match dispatch_request(service, shared, name.role, request) {
+            let free_slots = shared.limits.calls - calls_in_flight.len();
+            match dispatch_request(service, shared, certificate_info.role, request) {
                 Dispatch::Pending(id, _)
                     if !open_calls.may_begin(group, free_slots) && shared.has_multiple_groups() =>
                 {
-                    responses.add(&ClientResponse::from_answer(
+                    response_writer.add(&ClientResponse::from_answer(
                         id,
                         Answer::Refused(Refusal::Busy),
                     ));
                 }
-                Dispatch::Pending(id, pending) => {
+                Dispatch::Pending(id, pending_request) => {
                     open_calls.begin(group);
-                    let pending_response = handle_request(&service.gateway, id, pending);
-                    calls.push(async move { (group, pending_response.await) });
+                    let pending_response = handle_request(&service.gateway, id, pending_request);
+                    calls_in_flight.push(async move { (group, pending_response.await) });
                 }
-                Dispatch::Completed(response) => responses.add(&response),
+                Dispatch::Completed(response) => response_writer.add(&response),
             }
         }
-        let is_idle = requests.len() == 0 && calls.is_empty() && responses.is_empty();
+        let is_idle =
+            requests.len() == 0 && calls_in_flight.is_empty() && response_writer.is_empty();
         if !is_reading && is_idle {
-            let _ = responses.stream().finish();
-            let _ = timeout(GRACEFUL_CLOSE_TIMEOUT, responses.stream().stopped()).await;
+            let _ = response_writer.stream().finish();
+            let _ = timeout(GRACEFUL_CLOSE_TIMEOUT, response_writer.stream().stopped()).await;
             return None;
         }
-        let has_room = calls.len() < shared.limits.calls && responses.has_room();
+        let has_room = calls_in_flight.len() < shared.limits.calls && response_writer.has_room();
         if !has_room {
             // This node stops reading, so do not count the time against the client's frame
             // deadline.
@@ -306,12 +308,12 @@ async fn serve<G: Gateway>(
         let is_between_calls = is_idle && !frames.has_partial_frame();
         tokio::select! {
             biased;
-            Some((group, response)) = calls.next(), if !calls.is_empty() => {
+            Some((group, response)) = calls_in_flight.next(), if !calls_in_flight.is_empty() => {
                 open_calls.end(group);
-                responses.add(&response);
+                response_writer.add(&response);
                 has_responded = true;
             }
-            write_result = responses.write(), if !responses.is_empty() => {
+            write_result = response_writer.write(), if !response_writer.is_empty() => {
                 if write_result.is_err() {
                     return None;
                 }
@@ -319,15 +321,15 @@ async fn serve<G: Gateway>(
             read_result = read_requests(&mut frames), if is_reading && has_room => match read_result {
                 Ok(Some(new_requests)) => requests = new_requests.into_iter(),
                 Ok(None) => is_reading = false,
-                Err(close_reason) => return Some(close_reason).filter(|r| r.counter != Counter::PeersLost),
+                Err(close_reason) => return Some(close_reason).filter(|reason| reason.counter != Counter::PeersLost),
             },
             (view, next_view_rx) = &mut view_update, if is_reading && has_room => {
-                responses.add(&ClientResponse::Group { view });
+                response_writer.add(&ClientResponse::Group { view });
                 view_update.set(next_view(next_view_rx, supports_views));
             }
             Some((group, new_leader, leader_rx)) = leader_changes.next(), if is_reading && has_room => match new_leader {
                 Some((epoch, leader)) => {
-                    responses.add(&ClientResponse::Leads { group, epoch, leader });
+                    response_writer.add(&ClientResponse::Leads { group, epoch, leader });
                     leader_changes.push(next_leader(group, leader_rx, new_leader));
                 }
                 // The replica has stopped. If another starts, the client's next request renews the
@@ -437,7 +439,7 @@ fn dispatch_request<G: Gateway>(
             if role == Role::Client {
                 service.gateway.leader_missed();
             }
-            let text = (service.inspect)();
+            let text = (service.status_fn)();
             Dispatch::Completed(ClientResponse::Text { id, text })
         }
         ClientRequest::Manage {
@@ -499,8 +501,12 @@ pub(crate) enum Pending {
 }
 
 /// Runs a request. All kinds share this one future type, so that calls need no boxing.
-async fn handle_request(gateway: &impl Gateway, id: u64, pending: Pending) -> ClientResponse {
-    let backup_result = match pending {
+async fn handle_request(
+    gateway: &impl Gateway,
+    id: u64,
+    pending_request: Pending,
+) -> ClientResponse {
+    let backup_result = match pending_request {
         Pending::Routed(pending_response) => return pending_response.await,
         Pending::Call(client, sequence, body) => {
             return ClientResponse::from_answer(id, gateway.call(client, sequence, body).await);

@@ -67,10 +67,10 @@ pub(crate) struct Shared {
     pub(crate) bootstrap: Arc<Bootstrap>,
     pub(crate) cluster_settings: Arc<ClusterSettings>,
     pub(crate) witness: Arc<Witness>,
-    pub(crate) handshakes: AtomicUsize,
+    pub(crate) handshake_count: AtomicUsize,
     /// Handshakes in progress, per address.
     pub(crate) handshakes_by_address: ConnectionCounts<IpAddr>,
-    pub(crate) clients: AtomicUsize,
+    pub(crate) client_count: AtomicUsize,
     /// Client connections, per certificate.
     pub(crate) clients_by_certificate: ConnectionCounts<Vec<u8>>,
     /// When this node's certificate expires.
@@ -130,9 +130,9 @@ impl Shared {
     }
 
     /// Runs disk I/O on the blocking pool. May be called from any thread.
-    pub(crate) fn spawn_blocking(&self, work: impl FnOnce() + Send + 'static) {
+    pub(crate) fn spawn_blocking(&self, job: impl FnOnce() + Send + 'static) {
         let _runtime = self.runtime.enter();
-        platform::spawn_blocking(work);
+        platform::spawn_blocking(job);
     }
 
     pub(crate) fn transfers(&self, group: GroupId) -> Option<Arc<SnapshotTransfers>> {
@@ -204,24 +204,24 @@ impl Shared {
     fn update_link_members(&self, locations: &SortedMap<NodeId, PeerLocation>) {
         let Some(link) = &self.link else { return };
         let node_addresses = locations.iter().flat_map(|(node, location)| {
-            let cached = self
+            let cached_addresses = self
                 .host_names
                 .cached_addresses(&location.addresses)
                 .into_iter();
-            cached.map(|address| (*node, address))
+            cached_addresses.map(|address| (*node, address))
         });
         link.set_members(node_addresses);
     }
 
     /// Resolves `hosts` to socket addresses with fresh lookups.
     pub(crate) async fn resolve(&self, hosts: &[HostAddress]) -> Vec<SocketAddr> {
-        let resolved = self.host_names.resolve(hosts).await;
+        let addresses = self.host_names.resolve(hosts).await;
         if self.link.is_some() && hosts.iter().any(|host| host.name().is_some()) {
             let book = self.address_book.lock();
             let address_book = book.unwrap_or_else(PoisonError::into_inner);
             self.update_link_members(&address_book.locations(self.hello.node));
         }
-        resolved
+        addresses
     }
 
     pub(crate) fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
@@ -235,8 +235,8 @@ impl Shared {
 
     pub(crate) fn connected(&self) -> Vec<NodeId> {
         let peers = self.peer_table.all();
-        let connected = peers.iter().filter(|peer| peer.is_connected());
-        connected.map(|peer| peer.node).collect()
+        let connected_peers = peers.iter().filter(|peer| peer.is_connected());
+        connected_peers.map(|peer| peer.node).collect()
     }
 
     /// The nodes to which a connection is maintained.
@@ -257,9 +257,10 @@ impl Shared {
     /// Completes when a certificate in the chain of `connection` is revoked.
     pub(crate) async fn wait_until_revoked(&self, connection: &quinn::Connection) -> CloseReason {
         let chain = handshake::peer_chain(connection);
-        let mut revoked = self.revoked.subscribe();
-        let revokes_chain = |revoked: &RevokedCertificates| revoked.contains_any(&chain);
-        if revoked.wait_for(revokes_chain).await.is_err() {
+        let mut revoked_certificates = self.revoked.subscribe();
+        let revokes_chain =
+            |revoked_certificates: &RevokedCertificates| revoked_certificates.contains_any(&chain);
+        if revoked_certificates.wait_for(revokes_chain).await.is_err() {
             // The endpoint is closing, which ends every connection anyway.
             std::future::pending::<()>().await;
         }
@@ -329,8 +330,8 @@ impl Shared {
         self.report_unreachable_except(node, None);
     }
 
-    /// Notifies every group but `excluded` that a node is lost.
-    pub(crate) fn report_unreachable_except(&self, node: NodeId, excluded: Option<GroupId>) {
+    /// Notifies every group but `excluded_group` that a node is lost.
+    pub(crate) fn report_unreachable_except(&self, node: NodeId, excluded_group: Option<GroupId>) {
         let handlers_by_group = self
             .handlers_by_group
             .read()
@@ -338,7 +339,7 @@ impl Shared {
             .clone();
         for (_, handler) in handlers_by_group
             .iter()
-            .filter(|(group, _)| Some(**group) != excluded)
+            .filter(|(group, _)| Some(**group) != excluded_group)
         {
             handler.unreachable(node);
         }

@@ -234,13 +234,13 @@ impl SnapshotTransfers {
     }
 
     /// Runs a blocking write to the group's directory. Returns `None` if the replica has stopped.
-    pub(crate) fn write<T>(&self, work: impl FnOnce(&SnapshotStore) -> T) -> Option<T> {
+    pub(crate) fn write<T>(&self, write_files: impl FnOnce(&SnapshotStore) -> T) -> Option<T> {
         let _writer_guard = self
             .writers_lock
             .read()
             .unwrap_or_else(PoisonError::into_inner);
         let has_stopped = self.has_stopped.load(Relaxed);
-        (!has_stopped).then(|| work(&self.store))
+        (!has_stopped).then(|| write_files(&self.store))
     }
 
     /// Asks the service to snapshot its current state.
@@ -281,7 +281,8 @@ impl SnapshotTransfers {
     ) -> Result<ReceivePermit<'_>, BulkError> {
         let mut result = Err("");
         self.offers.send_if_modified(|state| {
-            let is_busy = |other| epoch < state.epoch || (epoch == state.epoch && other != id);
+            let is_busy =
+                |current_id| epoch < state.epoch || (epoch == state.epoch && current_id != id);
             if state.incoming_id.is_some_and(is_busy) {
                 result = Err("another one is arriving");
                 return false;
@@ -316,8 +317,8 @@ impl SnapshotTransfers {
     /// How many bytes of the snapshot `peer` is known to have.
     pub(crate) fn transferred_bytes(&self, peer: NodeId, id: SnapshotId) -> u64 {
         let state = self.state();
-        let mut sending = state.status.sending.iter();
-        sending
+        let mut outgoing_transfers = state.status.sending.iter();
+        outgoing_transfers
             .find(|transfer| transfer.peer == peer && transfer.id == id)
             .map_or(0, |transfer| transfer.bytes)
     }

@@ -110,9 +110,9 @@ impl AsyncUdpSocket for Socket {
             ready!(self.io.poll_recv_ready(context))?;
             let mut received_count = None;
             let _ = self.io.try_io(Interest::READABLE, || {
-                let count = self.state.recv((&self.io).into(), buffers, meta)?;
-                received_count = Some(count);
-                match count < buffers.len() {
+                let datagram_count = self.state.recv((&self.io).into(), buffers, meta)?;
+                received_count = Some(datagram_count);
+                match datagram_count < buffers.len() {
                     // A partial batch means that the socket is drained, so clear its readiness.
                     // Tokio clears only the readiness seen before the read, so a datagram that has
                     // arrived since is still reported.
@@ -121,8 +121,8 @@ impl AsyncUdpSocket for Socket {
                 }
             });
             // Ignore errors: they concern one datagram or address, not the endpoint.
-            if let Some(count) = received_count {
-                return Poll::Ready(Ok(count));
+            if let Some(datagram_count) = received_count {
+                return Poll::Ready(Ok(datagram_count));
             }
         }
     }

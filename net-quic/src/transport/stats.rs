@@ -145,8 +145,8 @@ impl Stats {
         Counter::ALL.iter().map(name_and_count).collect()
     }
 
-    pub(crate) fn add(&self, counter: Counter, amount: u64) {
-        self.counts[counter as usize].fetch_add(amount, Relaxed);
+    pub(crate) fn add(&self, counter: Counter, increment: u64) {
+        self.counts[counter as usize].fetch_add(increment, Relaxed);
     }
 
     pub(crate) fn record_sent(&self, class: Class, bytes: usize) {

@@ -29,16 +29,16 @@ struct FakeResolver {
 
 impl FakeResolver {
     fn set(&self, name: &str, addresses: &[SocketAddr]) {
-        let mut names = self.addresses.lock().unwrap();
-        names.insert(name.to_owned(), addresses.to_vec());
+        let mut addresses_by_name = self.addresses.lock().unwrap();
+        addresses_by_name.insert(name.to_owned(), addresses.to_vec());
     }
 }
 
 impl Resolver for FakeResolver {
     fn resolve<'a>(&'a self, name: &'a str, _: u16) -> LookUp<'a> {
         self.lookup_count.fetch_add(1, SeqCst);
-        let resolved = self.addresses.lock().unwrap().get(name).cloned();
-        Box::pin(async move { resolved.ok_or_else(|| io::Error::other("no such host")) })
+        let addresses = self.addresses.lock().unwrap().get(name).cloned();
+        Box::pin(async move { addresses.ok_or_else(|| io::Error::other("no such host")) })
     }
 }
 

@@ -93,14 +93,14 @@ mod tests {
                 member(NodeId(node), disk, ([127, 0, 0, 1], port).into())
             });
             let members = members.collect();
-            let before: Vec<_> = groups.facts().cloned().collect();
+            let facts_before: Vec<_> = groups.facts().cloned().collect();
             let has_changed = groups.set(GroupId(rng.random_range(0..4)), members);
-            assert_eq!(has_changed, !groups.facts().eq(&before));
-            let mut rebuilt = OtherGroups::default();
+            assert_eq!(has_changed, !groups.facts().eq(&facts_before));
+            let mut rebuilt_groups = OtherGroups::default();
             for (group, members) in &groups.members {
-                rebuilt.set(*group, members.clone());
+                rebuilt_groups.set(*group, members.clone());
             }
-            assert_eq!(groups.fact_counts, rebuilt.fact_counts);
+            assert_eq!(groups.fact_counts, rebuilt_groups.fact_counts);
         }
     }
 }

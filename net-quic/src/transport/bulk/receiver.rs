@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 pub(crate) async fn receive(
     shared: Arc<Shared>,
     from: NodeId,
-    mut responses: SendStream,
+    mut response_stream: SendStream,
     stream: RecvStream,
 ) {
     let deadline = shared.limits.frame_deadline;
@@ -35,7 +35,7 @@ pub(crate) async fn receive(
         {
             // Ignore errors: a joining node asks all peers, and stops listening after the first
             // reply.
-            let _ = write_message(&mut responses, &response).await;
+            let _ = write_message(&mut response_stream, &response).await;
             return Ok(());
         }
         let Some(TransferMessage::Offer {
@@ -53,7 +53,7 @@ pub(crate) async fn receive(
             from,
             epoch,
             manifest,
-            &mut responses,
+            &mut response_stream,
             frames,
             deadline,
         );
@@ -75,11 +75,11 @@ pub(crate) async fn receive(
                 error => error.to_string(),
             };
             tracing::warn!(peer = %from, "a snapshot did not arrive: {reason}");
-            let _ = write_message(&mut responses, &TransferMessage::No { why: reason }).await;
+            let _ = write_message(&mut response_stream, &TransferMessage::No { why: reason }).await;
         }
     }
-    let _ = responses.finish();
-    let _ = timeout(deadline, responses.stopped()).await;
+    let _ = response_stream.finish();
+    let _ = timeout(deadline, response_stream.stopped()).await;
 }
 
 /// The reply to a query. `None` for any other message.
@@ -113,11 +113,11 @@ async fn receive_snapshot(
     from: NodeId,
     epoch: Epoch,
     manifest: Manifest,
-    responses: &mut SendStream,
+    response_stream: &mut SendStream,
     frames: FrameReader,
     deadline: Duration,
 ) -> Result<(), BulkError> {
-    let turn = transfers.accept_offer(epoch, manifest.id)?;
+    let receive_permit = transfers.accept_offer(epoch, manifest.id)?;
     let stopped_error = || BulkError::Refused("the replica has ended".into());
     let preempted_error = || match transfers.has_stopped() {
         true => stopped_error(),
@@ -128,9 +128,9 @@ async fn receive_snapshot(
     let mut partial_snapshot_slot = tokio::select! {
         guard = transfers.partial_snapshot.lock() => guard,
         // The sender may have timed out and offered again. Give up, because streams are scarce.
-        () = turn.wait_until_revoked() => return Err(preempted_error()),
+        () = receive_permit.wait_until_revoked() => return Err(preempted_error()),
     };
-    if turn.is_revoked() {
+    if receive_permit.is_revoked() {
         return Err(preempted_error());
     }
     let task_transfers = Arc::clone(transfers);
@@ -150,10 +150,10 @@ async fn receive_snapshot(
     });
     let Some(mut incoming) = open_task.await.ok_or_else(stopped_error)?? else {
         transfers.record_received(from, manifest);
-        return write_message(responses, &TransferMessage::Have).await;
+        return write_message(response_stream, &TransferMessage::Have).await;
     };
     let offset = incoming.offset();
-    if let Err(error) = write_message(responses, &TransferMessage::Go { offset }).await {
+    if let Err(error) = write_message(response_stream, &TransferMessage::Go { offset }).await {
         *partial_snapshot_slot = Some(incoming);
         return Err(error);
     }
@@ -167,7 +167,7 @@ async fn receive_snapshot(
         let mut chunks = vec![Bytes::new(); 64];
         let read_result = tokio::select! {
             read = timeout(deadline, stream.read_chunks(&mut chunks)) => read,
-            () = turn.wait_until_revoked() => {
+            () = receive_permit.wait_until_revoked() => {
                 if transfers.has_stopped() {
                     // Closing the last handle of a large deleted file is slow.
                     blocking(move || drop(incoming)).await;
@@ -200,9 +200,16 @@ async fn receive_snapshot(
         }
         if last_report_at.elapsed() >= PROGRESS_INTERVAL {
             last_report_at = Instant::now();
-            let bytes = incoming.offset();
-            transfers.record_receive_progress(from, &manifest, bytes);
-            if let Err(error) = write_message(responses, &TransferMessage::At { bytes }).await {
+            let received_bytes = incoming.offset();
+            transfers.record_receive_progress(from, &manifest, received_bytes);
+            if let Err(error) = write_message(
+                response_stream,
+                &TransferMessage::At {
+                    bytes: received_bytes,
+                },
+            )
+            .await
+            {
                 *partial_snapshot_slot = Some(incoming);
                 return Err(error);
             }
@@ -217,9 +224,15 @@ async fn receive_snapshot(
         match timeout(10 * PROGRESS_INTERVAL, &mut verification).await {
             Ok(verify_result) => break verify_result.ok_or(BulkError::Ended)?,
             Err(_) => {
-                let bytes = manifest.size;
+                let received_bytes = manifest.size;
                 // The snapshot is complete even if the sender has gone.
-                let _ = write_message(responses, &TransferMessage::At { bytes }).await;
+                let _ = write_message(
+                    response_stream,
+                    &TransferMessage::At {
+                        bytes: received_bytes,
+                    },
+                )
+                .await;
             }
         }
     };
@@ -234,7 +247,7 @@ async fn receive_snapshot(
         });
     }
     transfers.record_received(from, manifest);
-    write_message(responses, &TransferMessage::Whole).await
+    write_message(response_stream, &TransferMessage::Whole).await
 }
 
 fn write_all(mut incoming: Incoming, chunks: &[Bytes]) -> (Incoming, Result<(), SnapshotError>) {

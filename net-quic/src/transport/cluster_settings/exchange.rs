@@ -133,11 +133,11 @@ impl Exchange {
     pub(super) fn take_unsent_announcements(&self) -> Vec<Announcement> {
         let unsent_settings = self.settings.take_unsent(self.connection);
         let have_same_values = |a: &(Scope, _), b: &(Scope, _)| a.0.is_some() && a.1 == b.1;
-        let runs = unsent_settings.chunk_by(have_same_values);
+        let batches = unsent_settings.chunk_by(have_same_values);
         let mut announcements = Vec::new();
-        for run in runs.flat_map(|run| run.chunks(GROUPS_PER_FRAME)) {
-            let groups = run.iter().filter_map(|(scope, _)| *scope);
-            let (scope, Some(values)) = &run[0] else {
+        for batch in batches.flat_map(|batch| batch.chunks(GROUPS_PER_FRAME)) {
+            let groups = batch.iter().filter_map(|(scope, _)| *scope);
+            let (scope, Some(values)) = &batch[0] else {
                 announcements.extend(groups.map(|group| Announcement::Withdrawn { group }));
                 continue;
             };

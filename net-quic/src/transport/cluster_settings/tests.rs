@@ -61,14 +61,14 @@ impl Link {
 #[test]
 fn only_a_name_with_two_values_is_a_difference() {
     let local = node_with_settings(&[("shards", "4"), ("leases", "on")]);
-    for (remote, verdict) in [
+    for (remote_pairs, verdict) in [
         (&[("shards", "4"), ("leases", "on")][..], Verdict::Deliver),
         (&[("shards", "4"), ("future", "1")], Verdict::Deliver),
         (&[], Verdict::Deliver),
         (&[("shards", "3"), ("leases", "on")], Verdict::Differs),
     ] {
         assert_eq!(
-            Link::new(&local, &node_with_settings(remote), 2).verdict(GROUP),
+            Link::new(&local, &node_with_settings(remote_pairs), 2).verdict(GROUP),
             verdict
         );
     }
@@ -144,23 +144,23 @@ fn a_node_that_agrees_with_the_majority_is_not_in_the_minority() {
 
 #[test]
 fn a_limit_rules_out_only_longer_durations() {
-    for (other, verdict) in [
+    for (other_setting, verdict) in [
         (("timeout", "900ms"), Verdict::Deliver),
         (("timeout", "1.5s"), Verdict::Deliver),
         (("timeout_at_most", "2s"), Verdict::Deliver),
         (("timeout", "2s"), Verdict::Differs),
         (("timeout", "long"), Verdict::Differs),
     ] {
-        let (node_with_limit, other) = (
+        let (node_with_limit, other_node) = (
             node_with_settings(&[("timeout_at_most", "1.5s")]),
-            node_with_settings(&[other]),
+            node_with_settings(&[other_setting]),
         );
         assert_eq!(
-            Link::new(&node_with_limit, &other, 2).verdict(GROUP),
+            Link::new(&node_with_limit, &other_node, 2).verdict(GROUP),
             verdict
         );
         assert_eq!(
-            Link::new(&other, &node_with_limit, 2).verdict(GROUP),
+            Link::new(&other_node, &node_with_limit, 2).verdict(GROUP),
             verdict
         );
     }

@@ -25,8 +25,8 @@ impl Endpoint {
     /// If the identity is not this node's, or has a new certificate that fails
     /// [verification](Identity::verify). The old identity then stays in use.
     pub fn reload(&self, identity: &Identity) -> Result<(), NetError> {
-        let mut current = self.identity();
-        self.check_replacement(&current, identity)?;
+        let mut current_identity = self.identity();
+        self.check_replacement(&current_identity, identity)?;
         let limits = &self.shared.limits;
         let server_config = quic::server_config(identity, limits)?;
         let client_config = quic::client_config(identity, tls::PEER_ALPN, limits)?;
@@ -37,7 +37,7 @@ impl Endpoint {
         let not_after = identity.name().not_after;
         self.shared.not_after.send_replace(not_after);
         self.shared.revoked.send_replace(revoked_certificates);
-        current.clone_from(identity);
+        current_identity.clone_from(identity);
         Ok(())
     }
 
@@ -50,10 +50,10 @@ impl Endpoint {
     /// [`NetError::Unconfirmed`] if none responds; retry later. The node then keeps its certificate
     /// and goes on trusting that certificate's CA, but applies the new CAs and revocation lists.
     pub async fn reload_if_accepted(&self, identity: &Identity) -> Result<(), NetError> {
-        let current = self.identity().clone();
-        self.check_replacement(&current, identity)?;
-        if identity.chain() != current.chain()
-            && let Some(interim) = interim_identity(current, identity)
+        let current_identity = self.identity().clone();
+        self.check_replacement(&current_identity, identity)?;
+        if identity.chain() != current_identity.chain()
+            && let Some(interim) = interim_identity(current_identity, identity)
         {
             // Trust the new CAs first. If all nodes get a new CA and its certificates in one step,
             // each would otherwise wait for the others forever.
@@ -68,15 +68,24 @@ impl Endpoint {
         self.identity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn check_replacement(&self, current: &Identity, new: &Identity) -> Result<(), NetError> {
-        let (name, hello) = (new.name(), &self.shared.hello);
-        if (name.cluster, name.role) != (hello.cluster, Role::Node(hello.node)) {
+    fn check_replacement(
+        &self,
+        current_identity: &Identity,
+        new_identity: &Identity,
+    ) -> Result<(), NetError> {
+        let (certificate_info, hello) = (new_identity.name(), &self.shared.hello);
+        if (certificate_info.cluster, certificate_info.role)
+            != (hello.cluster, Role::Node(hello.node))
+        {
             return Err(NetError::WrongIdentity {
-                found: format!("{} of cluster {}", name.role, name.cluster),
+                found: format!(
+                    "{} of cluster {}",
+                    certificate_info.role, certificate_info.cluster
+                ),
                 expected: format!("node/{} of cluster {}", hello.node, hello.cluster),
             });
         }
-        verify::check_replacement(current, new)
+        verify::check_replacement(current_identity, new_identity)
     }
 
     async fn probe_peers(&self, candidate: &Identity) -> Result<Vec<(NodeId, Verdict)>, NetError> {
@@ -97,18 +106,25 @@ impl Endpoint {
     }
 }
 
-/// The current certificate with the CAs and revocation lists of `new`. `None` if that certificate
+/// The current certificate with the CAs and revocation lists of `new_identity`. `None` if that certificate
 /// no longer works, so that there is nothing to protect.
-fn interim_identity(current: Identity, new: &Identity) -> Option<Identity> {
-    let old_trust = current.trust().to_vec();
-    let interim = current.trusting(new.trust().to_vec());
-    let interim = interim.revoking(new.revoked().to_vec());
+fn interim_identity(current_identity: Identity, new_identity: &Identity) -> Option<Identity> {
+    let old_trust = current_identity.trust().to_vec();
+    let interim = current_identity.trusting(new_identity.trust().to_vec());
+    let interim = interim.revoking(new_identity.revoked().to_vec());
     if interim.verify().is_ok() {
         return Some(interim);
     }
     // Peers that have not switched yet still present certificates of the old CA.
-    let removed_cas = old_trust.into_iter().filter(|ca| !new.trust().contains(ca));
-    let combined_trust = new.trust().iter().cloned().chain(removed_cas).collect();
+    let removed_cas = old_trust
+        .into_iter()
+        .filter(|ca| !new_identity.trust().contains(ca));
+    let combined_trust = new_identity
+        .trust()
+        .iter()
+        .cloned()
+        .chain(removed_cas)
+        .collect();
     let interim = interim.trusting(combined_trust);
     interim.verify().is_ok().then_some(interim)
 }

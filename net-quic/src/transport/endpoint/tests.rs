@@ -130,14 +130,15 @@ async fn count_warnings_on_close(reason: &[u8]) -> u64 {
     let hello = hostile::Hello::of(CLUSTER, NODE_3.0, 1);
     let (raw_peer, _streams) = dial(&endpoint, &authority, &hello).await;
     wait_until_connected(&endpoint, DiskId(hello.disk)).await;
-    let warnings: Arc<AtomicU64> = Arc::default();
-    let _subscriber_guard = tracing::subscriber::set_default(WarningCounter(Arc::clone(&warnings)));
+    let warning_count: Arc<AtomicU64> = Arc::default();
+    let _subscriber_guard =
+        tracing::subscriber::set_default(WarningCounter(Arc::clone(&warning_count)));
     // With only one subscriber, `tracing` lets the first thread to reach a call site decide whether
     // it is enabled. That may be another test's thread, which has no subscriber.
-    let _second_subscriber = tracing::Dispatch::new(WarningCounter(Arc::clone(&warnings)));
+    let _second_subscriber = tracing::Dispatch::new(WarningCounter(Arc::clone(&warning_count)));
     raw_peer.connection.close(close::CLOSED, reason);
     assert_eq!(losses.recv().await, Some(NODE_3));
-    warnings.load(Relaxed)
+    warning_count.load(Relaxed)
 }
 
 /// A host that stops reports each of its replicas, so a report must not copy the list of all
@@ -243,12 +244,12 @@ async fn a_host_accepts_any_disk_and_prefers_the_higher_ranked() {
     let (rejected_peer, _streams) = dial(&endpoint, &authority, &hello(third_disk)).await;
     let reason = rejected_peer.connection.closed().await.to_string();
     assert!(reason.contains("another disk"), "{reason}");
-    let (_first, _streams) = dial(&endpoint, &authority, &hello(first_disk)).await;
+    let (_first_peer, _streams) = dial(&endpoint, &authority, &hello(first_disk)).await;
     wait_until_connected(&endpoint, first_disk).await;
     replaced_peer.connection.closed().await;
 
     // A group that runs here was bootstrapped with that disk.
-    let (_group, membership_rx) = single_member_group(NODE_3, DiskId::default());
+    let (_membership_tx, membership_rx) = single_member_group(NODE_3, DiskId::default());
     endpoint.follow_other_group(
         GroupId(9),
         membership_rx,
@@ -256,7 +257,7 @@ async fn a_host_accepts_any_disk_and_prefers_the_higher_ranked() {
     );
     let peer = endpoint.shared.peer_table.find(NODE_3).unwrap();
     until("the group is known", || peer.is_member()).await;
-    let (_second, _streams) = dial(&endpoint, &authority, &hello(second_disk)).await;
+    let (_second_peer, _streams) = dial(&endpoint, &authority, &hello(second_disk)).await;
     wait_until_connected(&endpoint, second_disk).await;
 }
 
@@ -279,14 +280,14 @@ async fn a_shared_host_takes_group_zero_only_from_admitted_disks_while_its_repli
     let peer = endpoint.shared.peer_table.find(NODE_3).unwrap();
     let drop_reason = |group| endpoint.shared.reason_not_to_admit(&peer, group);
 
-    let _blank = dial(&endpoint, &authority, &hello(blank_disk)).await;
+    let _blank_connection = dial(&endpoint, &authority, &hello(blank_disk)).await;
     wait_until_connected(&endpoint, blank_disk).await;
     assert_eq!(drop_reason(group_zero), Some(Counter::DroppedEarly));
     endpoint.follow_rosters(OwnDisk::initial(endpoint.shared.hello.disk), None);
     assert_eq!(drop_reason(group_zero), Some(Counter::OtherDisk));
     assert_eq!((drop_reason(GroupId(1)), peer.is_connected()), (None, true));
 
-    let _first = dial(&endpoint, &authority, &hello(first_disk)).await;
+    let _first_connection = dial(&endpoint, &authority, &hello(first_disk)).await;
     wait_until_connected(&endpoint, first_disk).await;
     assert_eq!(drop_reason(group_zero), None);
     endpoint.unregister_group(group_zero);
@@ -308,11 +309,11 @@ async fn a_host_claims_to_be_added_once_group_zero_lists_it() {
         wait_until_connected(&endpoint, DiskId(hello.disk)).await;
         (raw_peer, decoded.joined)
     };
-    let (raw_peer, joined) = dial_and_read_joined().await;
-    assert!(!joined);
+    let (raw_peer, claims_joined) = dial_and_read_joined().await;
+    assert!(!claims_joined);
     let (losses_tx, mut losses) = mpsc::unbounded_channel();
     let _peers = endpoint.peers(GroupId(1), LossRecorder(losses_tx));
-    let (_group, membership_rx) = single_member_group(NodeId(1), DiskId(1));
+    let (_membership_tx, membership_rx) = single_member_group(NodeId(1), DiskId(1));
     endpoint.follow_membership(membership_rx);
     raw_peer.connection.closed().await;
     // Quiescent groups rely on this report.
@@ -328,7 +329,7 @@ async fn a_peer_in_mid_handshake_also_learns_that_group_zero_has_added_this_host
     let raw_peer = dial_without_hello(&endpoint, &authority).await;
     // Let the host build its hello. If it is slower, that hello already has the new claim.
     sleep(Duration::from_millis(100)).await;
-    let (_group, membership_rx) = single_member_group(NodeId(1), DiskId(1));
+    let (_membership_tx, membership_rx) = single_member_group(NodeId(1), DiskId(1));
     endpoint.follow_membership(membership_rx);
     until("the host knows it", || endpoint.shared.hello().joined).await;
     let (_send, mut response) = raw_peer.begin(&hello.frame()).await.unwrap();
@@ -361,13 +362,13 @@ async fn shutdown_waits_for_directory_writes_and_rejects_later_writes() {
         endpoint.local_address().unwrap(),
     );
     let write_permit = writers.acquire().await.unwrap();
-    let closing = tokio::spawn(endpoint.close());
+    let close_task = tokio::spawn(endpoint.close());
     until("the address is free", || {
         std::net::UdpSocket::bind(address).is_ok()
     })
     .await;
-    assert!(!closing.is_finished());
+    assert!(!close_task.is_finished());
     drop(write_permit);
-    closing.await.unwrap();
+    close_task.await.unwrap();
     assert!(writers.acquire().await.is_err());
 }

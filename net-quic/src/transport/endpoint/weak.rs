@@ -49,10 +49,10 @@ impl Endpoint {
         }
     }
 
-    /// Reports a node as unreachable to one group, or to all groups but `excluded`.
+    /// Reports a node as unreachable to one group, or to all groups but `excluded_group`.
     pub(crate) fn weak_report_unreachable(
         &self,
-        excluded: GroupId,
+        excluded_group: GroupId,
     ) -> impl Fn(NodeId, Option<GroupId>) + Send + Sync + use<> {
         let shared = Arc::downgrade(&self.shared);
         move |node, affected_group| {
@@ -60,8 +60,8 @@ impl Endpoint {
                 return;
             };
             match affected_group {
-                None => shared.report_unreachable_except(node, Some(excluded)),
-                Some(group) if group != excluded => shared.report_replica_lost(node, group),
+                None => shared.report_unreachable_except(node, Some(excluded_group)),
+                Some(group) if group != excluded_group => shared.report_replica_lost(node, group),
                 Some(_) => {}
             }
         }

@@ -67,12 +67,12 @@ pub(crate) async fn run(
     if established.version < LINEAGE_SINCE {
         return Ok(PeerPosition::default());
     }
-    let announcement = timeout(
+    let announcement_future = timeout(
         shared.limits.frame_deadline,
         send_and_receive(shared, established),
     );
     let timeout_error = |_| CloseReason::new(Counter::HandshakeTimeout, "no lineage in time");
-    let lineage = match announcement.await.map_err(timeout_error)?? {
+    let lineage = match announcement_future.await.map_err(timeout_error)?? {
         Announcement::Disk { lineage } if !NodeBug::OldCopy.is_planted() => lineage,
         _ => return Ok(PeerPosition::default()),
     };
@@ -197,10 +197,14 @@ fn queue_position(shared: &Shared, peer: &Peer, class_index: usize, position: u6
         out.extend_from_slice(&POSITION_TAG);
         out.extend_from_slice(&position.to_le_bytes());
     });
-    if let PushResult::Queued { dropped, .. } = push_result {
+    if let PushResult::Queued {
+        dropped: dropped_count,
+        ..
+    } = push_result
+    {
         peer.announced_positions[class_index].store(position, Release);
-        if dropped > 0 {
-            shared.stats.add(Counter::DroppedFull, dropped as u64);
+        if dropped_count > 0 {
+            shared.stats.add(Counter::DroppedFull, dropped_count as u64);
         }
     }
 }

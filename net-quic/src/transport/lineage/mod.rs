@@ -117,10 +117,10 @@ impl Lineage {
             .map_or(self.position, |next| next.position)
     }
 
-    /// Compares this claimed lineage with the one that was `witnessed` last.
-    pub(crate) fn relation_to(&self, witnessed: &Self) -> Relation {
-        let last_witnessed_start = witnessed.current_start;
-        match self.generation.cmp(&witnessed.generation) {
+    /// Compares this claimed lineage with `witnessed_lineage`, which was seen last.
+    pub(crate) fn relation_to(&self, witnessed_lineage: &Self) -> Relation {
+        let last_witnessed_start = witnessed_lineage.current_start;
+        match self.generation.cmp(&witnessed_lineage.generation) {
             Ordering::Greater => return Relation::Successor,
             Ordering::Less => {
                 return Relation::Copy(Evidence::LostStart(last_witnessed_start.boot));
@@ -133,16 +133,16 @@ impl Lineage {
         let has_forked = self
             .starts()
             .any(|start| start.boot == last_witnessed_start.boot && start != last_witnessed_start);
-        if let Some(next) = self
+        if let Some(next_start) = self
             .start_after(last_witnessed_start.boot)
             .filter(|_| !has_forked)
         {
-            return match next.position >= witnessed.position {
+            return match next_start.position >= witnessed_lineage.position {
                 true => Relation::Successor,
                 false => Relation::Copy(Evidence::LostRecords {
-                    seen: witnessed.position,
-                    boot: next.boot,
-                    found: next.position,
+                    seen: witnessed_lineage.position,
+                    boot: next_start.boot,
+                    found: next_start.position,
                 }),
             };
         }
@@ -150,15 +150,15 @@ impl Lineage {
         // original has written more in their last common start, or is still running in it.
         let common_start = self
             .starts()
-            .rfind(|start| witnessed.starts().any(|other| other == *start));
+            .rfind(|start| witnessed_lineage.starts().any(|other| other == *start));
         let Some(common_start) = common_start else {
             return Relation::Copy(Evidence::LostStart(last_witnessed_start.boot));
         };
-        let fork_position = witnessed.end_position_of(common_start.boot);
+        let fork_position = witnessed_lineage.end_position_of(common_start.boot);
         let has_more_records = self.end_position_of(common_start.boot) > fork_position;
         if !has_more_records && common_start != self.current_start {
             Relation::Copy(Evidence::LostStart(last_witnessed_start.boot))
-        } else if witnessed.position > fork_position {
+        } else if witnessed_lineage.position > fork_position {
             Relation::Superseded
         } else if has_more_records {
             Relation::Original

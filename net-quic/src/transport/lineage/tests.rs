@@ -9,9 +9,9 @@ impl Lineage {
         })
     }
 
-    fn write(&self, records: u64) -> Self {
+    fn write(&self, record_count: u64) -> Self {
         Self {
-            position: self.position + records,
+            position: self.position + record_count,
             ..self.clone()
         }
     }
@@ -37,11 +37,11 @@ fn no_sequence_of_restarts_looks_like_a_copy() {
             position,
         };
         let running_lineage = stored_lineage.followed_by(start).write((boot % 3).into());
-        for earlier in &witnessed_lineages {
+        for earlier_lineage in &witnessed_lineages {
             assert_eq!(
-                running_lineage.relation_to(earlier),
+                running_lineage.relation_to(earlier_lineage),
                 Successor,
-                "{earlier:?}"
+                "{earlier_lineage:?}"
             );
         }
         assert_eq!(running_lineage.relation_to(&running_lineage.write(1)), Same);

@@ -85,8 +85,8 @@ impl Witness {
     }
 
     /// Counts records that have become durable.
-    pub(crate) fn advance(&self, records: u64) {
-        self.position.fetch_add(records, SeqCst);
+    pub(crate) fn advance(&self, record_count: u64) {
+        self.position.fetch_add(record_count, SeqCst);
     }
 
     /// Whether this process still owns its data directory. An endpoint may outlive the log.
@@ -103,7 +103,7 @@ impl Witness {
         let peers = self.lock_peers();
         peers
             .iter()
-            .map(|witnessed| (witnessed.disk, witnessed.lineage()))
+            .map(|witnessed_peer| (witnessed_peer.disk, witnessed_peer.lineage()))
             .collect()
     }
 
@@ -117,38 +117,48 @@ impl Witness {
     }
 
     /// `None` if nothing was seen of `disk`.
-    pub(super) fn relation_of(&self, disk: PeerDisk, claimed: &Lineage) -> Option<Relation> {
+    pub(super) fn relation_of(
+        &self,
+        disk: PeerDisk,
+        claimed_lineage: &Lineage,
+    ) -> Option<Relation> {
         let peers = self.lock_peers();
-        let witnessed = peers.iter().find(|witnessed| witnessed.disk == disk)?;
-        Some(claimed.relation_to(&witnessed.lineage()))
+        let witnessed_peer = peers
+            .iter()
+            .find(|witnessed_peer| witnessed_peer.disk == disk)?;
+        Some(claimed_lineage.relation_to(&witnessed_peer.lineage()))
     }
 
-    /// Compares `claimed` with what was seen of `disk`, and records it if `decide` accepts the
+    /// Compares `claimed_lineage` with what was seen of `disk`, and records it if `decide` accepts the
     /// result. One lock covers both steps, because a copy and its original may connect together.
     pub(super) fn observe<E>(
         &self,
         disk: PeerDisk,
-        claimed: Lineage,
+        claimed_lineage: Lineage,
         decide: impl FnOnce(Relation) -> Result<(), E>,
     ) -> Result<PeerPosition, E> {
         let mut peers = self.lock_peers();
-        let index = peers.iter().position(|witnessed| witnessed.disk == disk);
+        let index = peers
+            .iter()
+            .position(|witnessed_peer| witnessed_peer.disk == disk);
         let relation = index.map_or(Relation::Successor, |index| {
-            claimed.relation_to(&peers[index].lineage())
+            claimed_lineage.relation_to(&peers[index].lineage())
         });
         decide(relation)?;
-        let witnessed = match index.map(|index| peers.remove(index)) {
-            Some(witnessed) if relation == Relation::Same => {
-                witnessed.position.fetch_max(claimed.position, SeqCst);
-                witnessed
+        let witnessed_peer = match index.map(|index| peers.remove(index)) {
+            Some(witnessed_peer) if relation == Relation::Same => {
+                witnessed_peer
+                    .position
+                    .fetch_max(claimed_lineage.position, SeqCst);
+                witnessed_peer
             }
-            _ => WitnessedPeer::new((disk, claimed)),
+            _ => WitnessedPeer::new((disk, claimed_lineage)),
         };
         if peers.len() >= DISKS_MAX {
             peers.remove(0);
         }
-        let position = Arc::clone(&witnessed.position);
-        peers.push(witnessed);
+        let position = Arc::clone(&witnessed_peer.position);
+        peers.push(witnessed_peer);
         Ok(position)
     }
 }

@@ -64,26 +64,26 @@ fn a_later_disk_displaces_an_earlier_one_and_not_the_reverse() {
 
 #[test]
 fn of_two_admitted_disks_the_connected_one_stays() {
-    let blank = Standing::Joining;
+    let joining = Standing::Joining;
     assert_eq!(
-        may_connect(roster(true), AcceptedDisks::OfMember, blank, blank),
+        may_connect(roster(true), AcceptedDisks::OfMember, joining, joining),
         [false, true]
     );
     assert_eq!(
-        may_connect(roster(false), AcceptedDisks::OfGroups, blank, blank),
+        may_connect(roster(false), AcceptedDisks::OfGroups, joining, joining),
         [false, true]
     );
 }
 
 #[test]
 fn accepting_any_disk_forgets_earlier_disks_but_admits_no_blank_voter() {
-    let (initial, blank) = (Standing::Initial, Standing::Joining);
+    let (initial, joining) = (Standing::Initial, Standing::Joining);
     assert_eq!(
         may_connect(roster(false), AcceptedDisks::Any, initial, initial),
         [true; 2]
     );
     assert_eq!(
-        may_connect(roster(false), AcceptedDisks::Any, initial, blank),
+        may_connect(roster(false), AcceptedDisks::Any, initial, joining),
         [false; 2]
     );
 }

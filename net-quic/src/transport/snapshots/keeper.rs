@@ -63,8 +63,8 @@ impl SnapshotTransfers {
              check this node's disk: {}",
             error.problem()
         );
-        let newest = self.store.manifests().pop();
-        if newest.is_some_and(|newest| newest.index > manifest.index) {
+        let newest_manifest = self.store.manifests().pop();
+        if newest_manifest.is_some_and(|newest_manifest| newest_manifest.index > manifest.index) {
             return;
         }
         let mut snapshot_saves = self.last_save_error.subscribe();
@@ -119,9 +119,9 @@ impl SnapshotKeeper for SnapshotKeeperAdapter {
             return;
         };
         let (chunk_count, chunks) = count_chunks(chunks);
-        let writer = Arc::clone(&transfers);
+        let writer_transfers = Arc::clone(&transfers);
         let write_and_report = move || {
-            let transfers = writer;
+            let transfers = writer_transfers;
             // Producing chunks runs application code, so treat a panic as a failed snapshot.
             let should_continue = || !transfers.has_stopped.load(Relaxed);
             let write_snapshot =
@@ -205,7 +205,7 @@ impl SnapshotKeeper for SnapshotKeeperAdapter {
         let retention_guard = transfers.store.retain_full();
         shared.spawn(async move {
             let send_result = tokio::select! {
-                sent = bulk::send(&task_shared, &transfers, to, epoch, &manifest) => sent,
+                result = bulk::send(&task_shared, &transfers, to, epoch, &manifest) => result,
                 _ = cancel_rx => Err(BulkError::Refused("preempted by a newer snapshot".into())),
             };
             let (group, index) = (transfers.group.0, manifest.index.0);
@@ -240,7 +240,7 @@ impl SnapshotKeeper for SnapshotKeeperAdapter {
                     .reports
                     .tell(SnapshotReport::Failed { peer: to, id });
             }
-            if let Some(_retained) = retention_guard {
+            if let Some(_retention_guard) = retention_guard {
                 drop((task_shared, transfers));
                 sleep(RESUME_WINDOW).await;
             }
@@ -260,19 +260,19 @@ impl SnapshotKeeper for SnapshotKeeperAdapter {
         }
     }
 
-    fn free_space(&self, current: Option<SnapshotId>, committed: Index) {
+    fn free_space(&self, current_id: Option<SnapshotId>, commit_index: Index) {
         let transfers = Arc::clone(&self.0);
         if let Some(shared) = transfers.shared.upgrade() {
             shared.spawn_blocking(move || {
                 if let Some(Err(error)) =
-                    transfers.write(|store| store.retire_orphans(current, committed))
+                    transfers.write(|store| store.retire_orphans(current_id, commit_index))
                 {
                     tracing::warn!("cannot delete an unused snapshot yet: {error}");
                 }
             });
         }
         // An older snapshot is still there if a transfer or a backup was reading it last time.
-        if let Some(id) = current {
+        if let Some(id) = current_id {
             self.rests_on(id);
         }
     }

@@ -76,7 +76,7 @@ pub(super) struct QueryState {
 #[derive(Debug)]
 pub(crate) struct SessionLimit {
     /// Shared with the service.
-    max: Arc<AtomicUsize>,
+    sessions_max: Arc<AtomicUsize>,
     /// The limit is known to be the group's, so it may be reported to peers.
     is_known: AtomicBool,
     /// The replica accepts messages.
@@ -95,9 +95,9 @@ impl Default for SessionLimit {
 }
 
 impl SessionLimit {
-    pub(crate) const fn new(max: Arc<AtomicUsize>, is_known: bool) -> Self {
+    pub(crate) const fn new(sessions_max: Arc<AtomicUsize>, is_known: bool) -> Self {
         Self {
-            max,
+            sessions_max,
             is_known: AtomicBool::new(is_known),
             is_open: AtomicBool::new(is_known),
             opened: Notify::const_new(),
@@ -108,7 +108,7 @@ impl SessionLimit {
 
     /// The replica's current limit.
     pub(crate) fn max(&self) -> usize {
-        self.max.load(SeqCst)
+        self.sessions_max.load(SeqCst)
     }
 
     /// The group's limit, if this node knows it.
@@ -116,9 +116,9 @@ impl SessionLimit {
         self.is_known().then(|| self.max() as u64)
     }
 
-    /// Adopts `max` as the group's limit, and starts accepting messages.
-    pub(crate) fn adopt(&self, max: usize) {
-        self.max.store(max, SeqCst);
+    /// Adopts `sessions_max` as the group's limit, and starts accepting messages.
+    pub(crate) fn adopt(&self, sessions_max: usize) {
+        self.sessions_max.store(sessions_max, SeqCst);
         self.confirm();
         self.accept_messages();
     }
@@ -240,7 +240,7 @@ impl SnapshotTransfers {
                 .query_limit_once(limit, limit_query, &mut query_state)
                 .await?
             {
-                RoundResult::Limit(max) => return Some(max),
+                RoundResult::Limit(sessions_max) => return Some(sessions_max),
                 RoundResult::UnknownToPeers => return None,
                 RoundResult::Retry => sleep(QUERY_INTERVAL).await,
             }
@@ -290,8 +290,8 @@ impl SnapshotTransfers {
         while let Some((node, response)) = responses.next().await {
             match response {
                 Ok(TransferMessage::Limit {
-                    sessions: Some(max),
-                }) => return usize::try_from(max).ok().map(RoundResult::Limit),
+                    sessions: Some(sessions_max),
+                }) => return usize::try_from(sessions_max).ok().map(RoundResult::Limit),
                 // The peer is joining too, or is an initial member that has applied nothing yet.
                 Ok(_) if limit_query == LimitQuery::Everyone => {}
                 Ok(_) => {

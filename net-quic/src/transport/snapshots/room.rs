@@ -48,7 +48,7 @@ impl SnapshotTransfers {
         let group = self.group;
         let requests = peers.into_iter().map(|peer| async move {
             match query_peer(&peer, group).await {
-                SpaceResponse::HasSpace(is_free) => Some((peer.node, Some(is_free))),
+                SpaceResponse::HasSpace(has_space) => Some((peer.node, Some(has_space))),
                 SpaceResponse::Unknown => Some((peer.node, None)),
                 SpaceResponse::NoResponse => None,
             }

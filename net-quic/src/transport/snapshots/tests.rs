@@ -194,11 +194,11 @@ async fn stalled_snapshots_do_not_block_messages() {
     let sender = transfers_in(&dir.join("two"), node_2);
     let connection = wait_for_connection(&sender, NodeId(1)).await;
     let groups: Vec<_> = (1..=bulk::STREAMS_MAX + 1).map(GroupId).collect();
-    let receiver = |group: &GroupId| {
+    let make_receiver = |group: &GroupId| {
         let store = SnapshotStore::open(Arc::new(RealFileSystem), &dir.join("one"), CLUSTER);
         node_1.enable_snapshot_transfers(*group, store.unwrap(), SnapshotReports::default())
     };
-    let receivers: Vec<_> = groups.iter().map(receiver).collect();
+    let receivers: Vec<_> = groups.iter().map(make_receiver).collect();
     // None of the receivers reads its stream.
     let mut held_locks = Vec::new();
     for receiver in &receivers {
@@ -219,12 +219,12 @@ async fn stalled_snapshots_do_not_block_messages() {
     for (stream, _) in &mut streams {
         while let Some(Ok(_)) = stream.write(&chunk).now_or_never() {}
     }
-    let deliveries = ArrivalSignal::default();
-    let _peers = node_1.peers(GroupId(0), deliveries.clone());
+    let arrival_signal = ArrivalSignal::default();
+    let _peers = node_1.peers(GroupId(0), arrival_signal.clone());
     let mut peers = node_2.peers(GroupId(0), ArrivalSignal::default());
     peers.send(NodeId(1), bulk::TransferMessage::Have);
     peers.flush();
-    let arrival = timeout(Duration::from_secs(20), deliveries.0.notified());
+    let arrival = timeout(Duration::from_secs(20), arrival_signal.0.notified());
     assert!(arrival.await.is_ok(), "the message waits for the snapshots");
 }
 
@@ -322,12 +322,12 @@ async fn nodes_report_free_space_and_that_of_older_releases_is_unknown() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let [node_1, node_2, node_3, node_4] = &connected_endpoints([1, 2, 3, 4]).await;
-    let transfers = |endpoint, name| transfers_in(&dir.join(name), endpoint);
-    transfers(node_2, "two").register_space_check(|| false);
-    transfers(node_3, "three").register_space_check(|| true);
+    let make_transfers = |endpoint, name| transfers_in(&dir.join(name), endpoint);
+    make_transfers(node_2, "two").register_space_check(|| false);
+    make_transfers(node_3, "three").register_space_check(|| true);
     // This node responds like an older release.
     let _ = node_4;
-    let requester = transfers(node_1, "one");
+    let requester = make_transfers(node_1, "one");
     let space_reports = requester.query_free_space([2, 3, 4, 5].map(NodeId)).await;
     let expected = [(2, Some(false)), (3, Some(true)), (4, None)];
     assert_eq!(
@@ -364,13 +364,13 @@ async fn partial_snapshot_is_removed_once_the_log_has_caught_up() {
     let incoming = transfers.store.receive(&manifest).unwrap();
     *transfers.partial_snapshot.lock().await = incoming;
     transfers.record_receive_progress(NodeId(1), &manifest, 0);
-    let applied = Arc::new(AtomicU64::new(manifest.index.0 - 1));
-    let applied_index = Arc::clone(&applied);
-    transfers.register_applied_index(move || Index(applied_index.load(Relaxed)));
+    let applied_index = Arc::new(AtomicU64::new(manifest.index.0 - 1));
+    let applied_index_clone = Arc::clone(&applied_index);
+    transfers.register_applied_index(move || Index(applied_index_clone.load(Relaxed)));
     assert!(transfers.retain_partial_if_needed().await);
     assert!(transfers.status().receiving.is_some());
     assert_eq!(file_names(dir).len(), 1);
-    applied.store(manifest.index.0, Relaxed);
+    applied_index.store(manifest.index.0, Relaxed);
     assert!(!transfers.retain_partial_if_needed().await);
     assert_eq!(transfers.status().receiving, None);
     assert_eq!(file_names(dir), [""; 0]);
@@ -384,9 +384,10 @@ async fn partial_snapshot_is_removed_once_the_log_has_caught_up() {
 async fn connected_endpoints<const N: usize>(nodes: [u16; N]) -> [Endpoint; N] {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoints = nodes.map(|node| endpoint(&authority, node, Limits::default()));
-    let others = nodes.iter().zip(&endpoints).skip(1);
-    let others = others.map(|(node, other)| (NodeId(*node), other.local_address().unwrap()));
-    endpoints[0].set_members(others.collect());
+    let other_addresses = nodes.iter().zip(&endpoints).skip(1);
+    let other_addresses =
+        other_addresses.map(|(node, other)| (NodeId(*node), other.local_address().unwrap()));
+    endpoints[0].set_members(other_addresses.collect());
     let are_connected = || endpoints[0].connected().len() + 1 >= N;
     until("all are connected", are_connected).await;
     endpoints
@@ -421,11 +422,12 @@ async fn response_that_is_no_longer_awaited_does_not_count_as_a_lost_snapshot() 
     let dir = dir.path();
     let [_node_1, node_2] = &connected_endpoints([1, 2]).await;
     let connection = wait_for_connection(&transfers_in(dir, node_2), NodeId(1)).await;
-    let warnings: Arc<AtomicU64> = Arc::default();
-    let _subscriber_guard = tracing::subscriber::set_default(WarningCounter(Arc::clone(&warnings)));
+    let warning_count: Arc<AtomicU64> = Arc::default();
+    let _subscriber_guard =
+        tracing::subscriber::set_default(WarningCounter(Arc::clone(&warning_count)));
     // With only one subscriber, `tracing` lets the first thread to reach a call site decide whether
     // it is enabled. That may be another test's thread, which has no subscriber.
-    let _second_subscriber = tracing::Dispatch::new(WarningCounter(Arc::clone(&warnings)));
+    let _second_subscriber = tracing::Dispatch::new(WarningCounter(Arc::clone(&warning_count)));
     let request = bulk::TransferMessage::AskLimit { group: GroupId(0) };
     let query = || bulk::query(&connection, &request, Duration::from_secs(20));
     assert!(
@@ -435,7 +437,7 @@ async fn response_that_is_no_longer_awaited_does_not_count_as_a_lost_snapshot() 
     // Queries are handled in order.
     let second_response = query().await;
     assert!(matches!(second_response, Err(BulkError::Refused(_))));
-    assert_eq!(warnings.load(Relaxed), 0);
+    assert_eq!(warning_count.load(Relaxed), 0);
 }
 
 /// Nodes of the previous release reject an unknown query, as does a node without the group.
@@ -444,8 +446,8 @@ async fn a_joining_node_learns_the_session_limit_unless_its_peers_run_older_rele
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let [node_1, node_2] = &connected_endpoints([1, 2]).await;
-    let transfers = |endpoint, name| transfers_in(&dir.join(name), endpoint);
-    let joining_node = transfers(node_1, "one");
+    let make_transfers = |endpoint, name| transfers_in(&dir.join(name), endpoint);
+    let joining_node = make_transfers(node_1, "one");
     let limit = Arc::new(SessionLimit::new(Arc::default(), false));
     let (delivered_tx, mut delivered_rx) = mpsc::unbounded_channel();
     let inbound = limit.gate(MessageRecorder(delivered_tx.clone()), Tenancy::Shared);
@@ -457,7 +459,7 @@ async fn a_joining_node_learns_the_session_limit_unless_its_peers_run_older_rele
     );
 
     let known_limit = SessionLimit::new(Arc::new(7.into()), true);
-    transfers(node_2, "two").register_limit(Arc::new(known_limit));
+    make_transfers(node_2, "two").register_limit(Arc::new(known_limit));
     let peer_limit = joining_node.query_limit(&limit, LimitQuery::Everyone).await;
     assert_eq!(peer_limit, Some(7));
     let gated_inbound = limit.gate(MessageRecorder(delivered_tx), Tenancy::Dedicated);
@@ -478,8 +480,8 @@ async fn a_node_that_rejected_the_limit_query_is_retried_once_it_runs_the_group(
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let [node_1, node_2] = &connected_endpoints([1, 2]).await;
-    let transfers = |endpoint, name| transfers_in(&dir.join(name), endpoint);
-    let joining_node = transfers(node_1, "one");
+    let make_transfers = |endpoint, name| transfers_in(&dir.join(name), endpoint);
+    let joining_node = make_transfers(node_1, "one");
     let limit = Arc::new(SessionLimit::new(Arc::default(), false));
     let mut query_state = limit::QueryState::default();
     while query_state.declined_nodes.is_empty() {
@@ -489,7 +491,7 @@ async fn a_node_that_rejected_the_limit_query_is_retried_once_it_runs_the_group(
     }
     // The initial member has applied nothing yet.
     let initial_limit = Arc::new(SessionLimit::new(Arc::new(7.into()), false));
-    transfers(node_2, "two").register_limit(Arc::clone(&initial_limit));
+    make_transfers(node_2, "two").register_limit(Arc::clone(&initial_limit));
     let (delivered_tx, _delivered_rx) = mpsc::unbounded_channel();
     let inbound = limit.gate(MessageRecorder(delivered_tx), Tenancy::Shared);
     inbound.receive(NodeId(2), 1, 1).await;
@@ -518,11 +520,11 @@ async fn an_initial_member_keeps_asking_while_a_majority_may_know_the_limit() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let [node_1, node_2, node_3] = &connected_endpoints([1, 2, 3]).await;
-    let transfers = |endpoint, name| transfers_in(&dir.join(name), endpoint);
+    let make_transfers = |endpoint, name| transfers_in(&dir.join(name), endpoint);
     let new_limit = |is_known| Arc::new(SessionLimit::new(Arc::new(7.into()), is_known));
-    transfers(node_2, "two").register_limit(new_limit(false));
-    transfers(node_3, "three").register_limit(new_limit(true));
-    let initial_member = transfers(node_1, "one");
+    make_transfers(node_2, "two").register_limit(new_limit(false));
+    make_transfers(node_3, "three").register_limit(new_limit(true));
+    let initial_member = make_transfers(node_1, "one");
     let limit = new_limit(false);
     let (delivered_tx, _delivered_rx) = mpsc::unbounded_channel();
     limit

@@ -209,13 +209,13 @@ fn no_snapshot_is_deleted_after_its_replica_stops() {
             );
             snapshot_saves.changed().await.unwrap();
         }
-        let files_after_checkpoint = async |snapshot_number| {
+        let file_count_after_checkpoint = async |snapshot_number| {
             keeper.rests_on(SnapshotId(snapshot_number));
             tokio::task::spawn_blocking(|| ()).await.unwrap();
             file_names(dir).len()
         };
-        assert_eq!(files_after_checkpoint(2).await, 2);
+        assert_eq!(file_count_after_checkpoint(2).await, 2);
         transfers.stop_writing();
-        assert_eq!(files_after_checkpoint(3).await, 2);
+        assert_eq!(file_count_after_checkpoint(3).await, 2);
     });
 }
