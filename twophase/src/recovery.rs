@@ -198,7 +198,7 @@ impl TwoPhase {
             // The damage was already reported and acknowledged.
             self.participant.unconfirmed_aborts.remove(&transaction);
         }
-        let (prepared_work, one_phase) = match state {
+        let (prepared_work, is_one_phase) = match state {
             Some(State::Prepared(in_doubt_state)) => (
                 Some((in_doubt_state.redo.clone(), in_doubt_state.record)),
                 false,
@@ -210,7 +210,7 @@ impl TwoPhase {
         if !is_contradicted && !self.participant.damage.contains_key(&transaction) {
             self.participation_or_insert(transaction).state = State::Committed {
                 order,
-                one_phase,
+                one_phase: is_one_phase,
                 is_applied: true,
                 decision_record: OldestRecord::new(lsn),
             };
@@ -340,8 +340,8 @@ impl TwoPhase {
 
     /// Restores the locks of in-doubt transactions before any request is served, then inquires.
     fn resume_in_doubt(&mut self, effects: &mut Effects<Self>) {
-        let in_doubt: Vec<_> = self.participant.in_doubt.iter().copied().collect();
-        for transaction in &in_doubt {
+        let in_doubt_transactions: Vec<_> = self.participant.in_doubt.iter().copied().collect();
+        for transaction in &in_doubt_transactions {
             let participation = self.participant.parts.get(transaction);
             if let Some(State::Prepared(in_doubt_state)) =
                 participation.map(|participation| &participation.state)
@@ -353,7 +353,7 @@ impl TwoPhase {
                 });
             }
         }
-        for transaction in in_doubt {
+        for transaction in in_doubt_transactions {
             self.inquire(transaction, false, effects);
             self.schedule_inquiry(transaction, 0, effects);
         }

@@ -79,8 +79,8 @@ impl<G: LogAlgorithm + 'static> Hosting for ReplicatedCoordinator<G> {
         request.is_for_coordinator()
     }
 
-    fn refusal(request: &Request, hint: Option<NodeId>) -> Option<Event> {
-        request.refusal(hint)
+    fn refusal(request: &Request, coordinator_hint: Option<NodeId>) -> Option<Event> {
+        request.refusal(coordinator_hint)
     }
 
     fn mistake(request: &Request) -> Option<Event> {
@@ -100,10 +100,12 @@ impl<G: LogAlgorithm + 'static> Hosting for ReplicatedCoordinator<G> {
         }
     }
 
-    fn moved(hint: Option<NodeId>) -> Option<Event> {
+    fn moved(coordinator_hint: Option<NodeId>) -> Option<Event> {
         Some(Event::Rejected {
             token: COORDINATOR_MOVED,
-            reason: Reason::NotCoordinator { hint },
+            reason: Reason::NotCoordinator {
+                hint: coordinator_hint,
+            },
         })
     }
 }

@@ -157,8 +157,8 @@ impl TwoPhase {
         let older_id_range = transaction_lower_bound(coordinator, Boot(0))
             ..transaction_lower_bound(coordinator, boot);
         let older_transactions = self.participant.in_doubt.range(older_id_range);
-        let in_doubt: Vec<Transaction> = older_transactions.copied().collect();
-        for transaction in in_doubt {
+        let transactions: Vec<Transaction> = older_transactions.copied().collect();
+        for transaction in transactions {
             self.inquire(transaction, false, effects);
         }
     }
@@ -176,10 +176,11 @@ impl TwoPhase {
         if !self.participant.retried_coordinators.remove(&coordinator) {
             return;
         }
-        let in_doubt = self.participant.in_doubt.iter().copied();
-        let in_doubt: Vec<Transaction> =
-            in_doubt.filter(|t| t.coordinator == coordinator).collect();
-        for transaction in in_doubt {
+        let in_doubt_transactions = self.participant.in_doubt.iter().copied();
+        let in_doubt_transactions: Vec<Transaction> = in_doubt_transactions
+            .filter(|t| t.coordinator == coordinator)
+            .collect();
+        for transaction in in_doubt_transactions {
             let participation = self.participant.parts.get_mut(&transaction);
             let state = participation.map(|participation| &mut participation.state);
             let Some(State::Prepared(in_doubt_state) | State::Heuristic { in_doubt_state, .. }) =
@@ -200,7 +201,7 @@ impl TwoPhase {
         from: NodeId,
         transaction: Transaction,
         presumption: Presumption,
-        boot: Boot,
+        asked_boot: Boot,
         effects: &mut Effects<Self>,
     ) {
         if transaction.coordinator == self.config.node() {
@@ -223,7 +224,7 @@ impl TwoPhase {
                 self.abort_unilaterally(transaction, presumption, effects);
                 Outcome::Abort
             }
-            None if self.never_voted(transaction, boot) => {
+            None if self.never_voted(transaction, asked_boot) => {
                 self.abort_unilaterally(transaction, presumption, effects);
                 Outcome::Abort
             }
@@ -245,9 +246,9 @@ impl TwoPhase {
     /// the incarnation that was asked to prepare: another one may have voted read-only, or
     /// committed, acknowledged and forgotten. Even this incarnation may have done so if the
     /// coordinator has forgotten the transaction.
-    fn never_voted(&self, transaction: Transaction, boot: Boot) -> bool {
+    fn never_voted(&self, transaction: Transaction, asked_boot: Boot) -> bool {
         planted!(self.config, AmnesiacVoter)
-            || (boot == self.boot && !self.is_forgotten_by_coordinator(transaction))
+            || (asked_boot == self.boot && !self.is_forgotten_by_coordinator(transaction))
     }
 
     /// Unilaterally aborts a transaction for which this participant has not voted yes. The record
@@ -410,7 +411,7 @@ impl TwoPhase {
             return;
         };
         let State::Heuristic {
-            outcome,
+            outcome: heuristic_outcome,
             order: commit_order,
             ..
         } = participation.state
@@ -432,7 +433,7 @@ impl TwoPhase {
         if actual_outcome == Outcome::Abort {
             self.participant.mark_heuristic_commit_wrong(transaction);
         }
-        if outcome == actual_outcome {
+        if heuristic_outcome == actual_outcome {
             let record = match actual_outcome {
                 Outcome::Commit => Record::Committed {
                     transaction,
@@ -445,15 +446,15 @@ impl TwoPhase {
         } else {
             let record = OldestRecord::new(effects.persist(Record::Damage {
                 transaction,
-                by_hand: outcome,
+                by_hand: heuristic_outcome,
                 truth: actual_outcome,
             }));
             self.participant
                 .damage
-                .insert(transaction, (outcome, actual_outcome, record));
+                .insert(transaction, (heuristic_outcome, actual_outcome, record));
             effects.emit(Event::Damage {
                 transaction,
-                by_hand: outcome,
+                by_hand: heuristic_outcome,
                 truth: actual_outcome,
             });
         }

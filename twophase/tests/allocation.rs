@@ -40,8 +40,8 @@ fn run_until_idle(nodes: &mut Bare<TwoPhase>) -> u64 {
     ended_count
 }
 
-fn run_transactions(nodes: &mut Bare<TwoPhase>, count: u64, work: &Bytes) {
-    for token in 0..count {
+fn run_transactions(nodes: &mut Bare<TwoPhase>, transaction_count: u64, work: &Bytes) {
+    for token in 0..transaction_count {
         let work = (1..=NODE_COUNT).map(|node| (NodeId(node), work.clone()));
         let request = Request::Begin {
             token: Token(token),
@@ -52,9 +52,9 @@ fn run_transactions(nodes: &mut Bare<TwoPhase>, count: u64, work: &Bytes) {
     }
 }
 
-fn measure_allocations(nodes: &mut Bare<TwoPhase>, count: u64, work: &Bytes) -> Stats {
+fn measure_allocations(nodes: &mut Bare<TwoPhase>, transaction_count: u64, work: &Bytes) -> Stats {
     let region = Region::new(ALLOCATOR);
-    run_transactions(nodes, count, work);
+    run_transactions(nodes, transaction_count, work);
     region.change()
 }
 

@@ -158,15 +158,16 @@ fn a_machine_takes_less_than_four_times_the_state() {
             let region = Region::new(ALLOCATOR);
             machine.run_protocol(now, &received_messages);
             machine.run_service(now);
-            let change = region.change();
-            heap_bytes[index] += change.bytes_allocated as i64 - change.bytes_deallocated as i64;
+            let allocation_stats = region.change();
+            heap_bytes[index] +=
+                allocation_stats.bytes_allocated as i64 - allocation_stats.bytes_deallocated as i64;
             peak_bytes = peak_bytes.max(heap_bytes[index]);
             for (to, message) in &machine.output.messages {
                 inboxes[usize::from(to.0) - 1].push((machine.id, message.to_vec()));
             }
         }
     }
-    let ratio = peak_bytes as f64 / (KEY_COUNT as usize * VALUE_BYTES) as f64;
-    println!("the peak is {ratio:.2} times the state");
-    assert!(ratio < 4.0);
+    let peak_to_state_ratio = peak_bytes as f64 / (KEY_COUNT as usize * VALUE_BYTES) as f64;
+    println!("the peak is {peak_to_state_ratio:.2} times the state");
+    assert!(peak_to_state_ratio < 4.0);
 }

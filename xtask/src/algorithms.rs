@@ -52,15 +52,20 @@ impl Catalogue {
         variant::parse(list, &(self.names)(), defaults)
     }
 
-    /// Checks that an algorithm accepts these options in a cluster of `nodes` nodes.
+    /// Checks that an algorithm accepts these options in a cluster of `node_count` nodes.
     ///
     /// # Errors
     /// A refusal with the algorithm's reason, such as quorums that do not intersect.
-    pub(crate) fn validate(&self, name: &str, options: &Options, nodes: u16) -> anyhow::Result<()> {
-        match (self.nodes_needed)(name, options, nodes) {
+    pub(crate) fn validate(
+        &self,
+        name: &str,
+        options: &Options,
+        node_count: u16,
+    ) -> anyhow::Result<()> {
+        match (self.nodes_needed)(name, options, node_count) {
             Err(error) if !options.is_empty() => {
                 let variant = variant::canonical_name(name, options);
-                Err(refusal(format!("{variant} on {nodes} nodes: {error}")))
+                Err(refusal(format!("{variant} on {node_count} nodes: {error}")))
             }
             _ => Ok(()),
         }
@@ -71,10 +76,10 @@ impl Catalogue {
         (self.contract)(name)
     }
 
-    /// How many of `members` nodes an algorithm needs; all of them if the options are invalid for
+    /// How many of `member_count` nodes an algorithm needs; all of them if the options are invalid for
     /// that size. Arbitrary for a baseline.
-    pub(crate) fn nodes_needed(&self, name: &str, options: &Options, members: u16) -> usize {
-        (self.nodes_needed)(name, options, members).unwrap_or(members.into())
+    pub(crate) fn nodes_needed(&self, name: &str, options: &Options, member_count: u16) -> usize {
+        (self.nodes_needed)(name, options, member_count).unwrap_or(member_count.into())
     }
 
     /// A record of an algorithm's log, as readable text.
@@ -89,8 +94,8 @@ impl Catalogue {
     ///
     /// # Errors
     /// When it cannot be counted.
-    pub(crate) fn cost(&self, name: &str, nodes: u16) -> Result<Option<Cost>, String> {
-        (self.cost)(name, nodes)
+    pub(crate) fn cost(&self, name: &str, node_count: u16) -> Result<Option<Cost>, String> {
+        (self.cost)(name, node_count)
     }
 }
 
@@ -106,7 +111,11 @@ fn contract<R: Registry>(name: &str) -> Contract {
     query.0
 }
 
-fn nodes_needed<R: Registry>(name: &str, options: &Options, members: u16) -> Result<usize, String> {
+fn nodes_needed<R: Registry>(
+    name: &str,
+    options: &Options,
+    member_count: u16,
+) -> Result<usize, String> {
     struct Query<'a>(&'a Options, Members, Result<usize, String>);
     impl Visitor for Query<'_> {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
@@ -116,7 +125,8 @@ fn nodes_needed<R: Registry>(name: &str, options: &Options, members: u16) -> Res
                 .map(|_| A::needed(&options, &self.1));
         }
     }
-    let members = Members::new((1..=members).map(NodeId)).map_err(|error| error.to_string())?;
+    let members =
+        Members::new((1..=member_count).map(NodeId)).map_err(|error| error.to_string())?;
     let mut query = Query(options, members, Ok(0));
     R::named(name, &mut query);
     query.2
@@ -145,15 +155,15 @@ pub(crate) fn parse_list(list: &str, names: &[&'static str]) -> anyhow::Result<V
     if list.trim().eq_ignore_ascii_case("all") {
         return Ok(names.to_vec());
     }
-    let mut chosen = Vec::new();
+    let mut chosen_algorithms = Vec::new();
     for word in list.split(',').map(str::trim) {
         match known(word, names) {
-            Some(name) if chosen.contains(&name) => {
+            Some(name) if chosen_algorithms.contains(&name) => {
                 return Err(refusal(format!(
                     "invalid --algorithm '{list}': {name} is listed twice"
                 )));
             }
-            Some(name) => chosen.push(name),
+            Some(name) => chosen_algorithms.push(name),
             None => {
                 return Err(refusal(format!(
                     "invalid --algorithm '{list}': `{word}` is not one of {}, all{}",
@@ -163,25 +173,27 @@ pub(crate) fn parse_list(list: &str, names: &[&'static str]) -> anyhow::Result<V
             }
         }
     }
-    Ok(chosen)
+    Ok(chosen_algorithms)
 }
 
-/// The `chosen` algorithms for which `is_supported` holds. `rule` states that condition for the error
+/// The `chosen_algorithms` algorithms for which `is_supported` holds. `rule` states that condition for the error
 /// message. If `list` was `all`, the others are skipped.
 ///
 /// # Errors
 /// A refusal when an algorithm that was named does not fit.
 pub(crate) fn filter_supported(
     rule: &str,
-    (list, chosen): (&str, &[&'static str]),
+    (list, chosen_algorithms): (&str, &[&'static str]),
     is_supported: impl Fn(&str) -> bool,
 ) -> anyhow::Result<Vec<&'static str>> {
-    let (supported, unsupported): (Vec<_>, Vec<_>) =
-        chosen.iter().copied().partition(|name| is_supported(name));
+    let (supported, unsupported): (Vec<_>, Vec<_>) = chosen_algorithms
+        .iter()
+        .copied()
+        .partition(|name| is_supported(name));
     let is_all = list.trim().eq_ignore_ascii_case("all");
     if supported.is_empty() || !(unsupported.is_empty() || is_all) {
-        let names = unsupported.join(", ");
-        return Err(refusal(format!("{rule}; leave {names} out")));
+        let unsupported_names = unsupported.join(", ");
+        return Err(refusal(format!("{rule}; leave {unsupported_names} out")));
     }
     Ok(supported)
 }
@@ -199,12 +211,13 @@ pub(crate) fn distinct_algorithms(variants: &[Variant]) -> Vec<&'static str> {
 
 /// As [`filter_supported`], for `--groups`.
 pub(crate) fn filter_supporting_groups(
-    groups: u32,
-    chosen: (&str, &[&'static str]),
+    group_count: u32,
+    chosen_algorithms: (&str, &[&'static str]),
     contract: impl Fn(&str) -> Contract,
 ) -> anyhow::Result<Vec<&'static str>> {
-    let rule = format!("--groups {groups} is for replicated logs, such as raft and multipaxos");
-    filter_supported(&rule, chosen, |name| {
+    let rule =
+        format!("--groups {group_count} is for replicated logs, such as raft and multipaxos");
+    filter_supported(&rule, chosen_algorithms, |name| {
         contract(name) == Contract::ReplicatedLog
     })
 }

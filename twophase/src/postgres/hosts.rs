@@ -75,19 +75,19 @@ where
 {
     let (mut connect_tasks, mut last_error) = (JoinSet::new(), PostgresError::Silent);
     let (mut best_session, last_index) = (None::<Session>, hosts.len() - 1);
-    let (total_timeout, search_started_at) = (primary_timeout(settings), Instant::now());
+    let (search_timeout, search_started_at) = (primary_timeout(settings), Instant::now());
     let is_eligible = |best_session: &Session| best_session.is_eligible(primary);
     for (position, host) in hosts.into_iter().enumerate() {
-        let (settings, tls, started_at) = (settings.clone(), tls.clone(), Instant::now());
+        let (settings, tls, attempt_started_at) = (settings.clone(), tls.clone(), Instant::now());
         connect_tasks.spawn(async move { (position, connect_to_host(host, &settings, tls).await) });
         loop {
             let wait_timeout = match best_session.as_ref().map(is_eligible) {
                 // The caller applies the timeout.
                 None if position == last_index => Duration::MAX,
                 Some(false) if position == last_index => {
-                    total_timeout.saturating_sub(search_started_at.elapsed())
+                    search_timeout.saturating_sub(search_started_at.elapsed())
                 }
-                _ => host_timeout.saturating_sub(started_at.elapsed()),
+                _ => host_timeout.saturating_sub(attempt_started_at.elapsed()),
             };
             let Ok(Some(join_result)) = timeout(wait_timeout, connect_tasks.join_next()).await
             else {
@@ -145,16 +145,16 @@ where
 /// Splits the configuration into one per host. Returns an empty list if it is invalid, so that the
 /// client library reports the error.
 fn split_by_host(database: &Config) -> Vec<Config> {
-    let (names, addresses) = (database.get_hosts(), database.get_hostaddrs());
+    let (host_names, addresses) = (database.get_hosts(), database.get_hostaddrs());
     let ports = database.get_ports();
-    let host_count = names.len().max(addresses.len());
-    let is_valid = [names.len(), addresses.len()]
+    let host_count = host_names.len().max(addresses.len());
+    let is_valid = [host_names.len(), addresses.len()]
         .iter()
         .all(|length| [0, host_count].contains(length))
         && (ports.len() < 2 || ports.len() == host_count);
     let hosts = (0..host_count).filter(|_| is_valid).map(|position| {
         let mut host = without_host(database);
-        match names.get(position) {
+        match host_names.get(position) {
             Some(Host::Tcp(name)) => drop(host.host(name)),
             Some(Host::Unix(path)) => drop(host.host_path(path)),
             None => {}
@@ -188,11 +188,11 @@ pub(super) fn without_host(database: &Config) -> Config {
     if let Some(name) = database.get_application_name() {
         config.application_name(name);
     }
-    if let Some(limit) = database.get_connect_timeout() {
-        config.connect_timeout(*limit);
+    if let Some(timeout) = database.get_connect_timeout() {
+        config.connect_timeout(*timeout);
     }
-    if let Some(limit) = database.get_tcp_user_timeout() {
-        config.tcp_user_timeout(*limit);
+    if let Some(timeout) = database.get_tcp_user_timeout() {
+        config.tcp_user_timeout(*timeout);
     }
     if let Some(interval) = database.get_keepalives_interval() {
         config.keepalives_interval(interval);
@@ -228,7 +228,7 @@ mod tests {
                    channel_binding=require load_balance_hosts=random";
         let split_hosts =
             |hosts: &str| split_by_host(&parse_config(&format!("{hosts} {common_parameters}")));
-        for (hosts, first, second) in [
+        for (hosts, first_host, second_host) in [
             ("host=a,/b port=1,2", "host=a port=1", "host=/b port=2"),
             ("host=a,b port=1", "host=a port=1", "host=b port=1"),
             (
@@ -237,8 +237,8 @@ mod tests {
                 "host=b hostaddr=10.0.0.2",
             ),
         ] {
-            let expected =
-                [first, second].map(|host| parse_config(&format!("{host} {common_parameters}")));
+            let expected = [first_host, second_host]
+                .map(|host| parse_config(&format!("{host} {common_parameters}")));
             assert_eq!(split_hosts(hosts), expected);
         }
         assert_eq!(split_hosts("host=a,b,c port=1,2"), []);

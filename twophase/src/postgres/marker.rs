@@ -210,7 +210,10 @@ pub(super) const XID_PROOF_SQL: &str = "SELECT pg_current_xact_id()::text || ' '
      || ' ' || left(pg_walfile_name(pg_current_wal_lsn()), 8) FROM pg_control_system()";
 
 /// The proof of a prepared transaction in the format of [`XID_PROOF_SQL`]. Empty if it is not prepared.
-pub(super) async fn xid_proof_of(session: &Session, name: &str) -> Result<Bytes, PostgresError> {
+pub(super) async fn xid_proof_of(
+    session: &Session,
+    transaction_name: &str,
+) -> Result<Bytes, PostgresError> {
     // `pg_prepared_xacts` has only the low 32 bits of the XID. The full XID is within 2^31 of the
     // newest completed transaction's, in either direction, because a prepared transaction has not
     // completed.
@@ -218,7 +221,10 @@ pub(super) async fn xid_proof_of(session: &Session, name: &str) -> Result<Bytes,
          || ' ' || left(pg_walfile_name(pg_current_wal_lsn()), 8) FROM pg_control_system(), \
          (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint AS next) AS numbers, \
          pg_prepared_xacts WHERE gid = $1 AND database = current_database()";
-    let proof = session.execute(sql, &[text_parameter(&name)]).await?.pop();
+    let proof = session
+        .execute(sql, &[text_parameter(&transaction_name)])
+        .await?
+        .pop();
     Ok(proof.unwrap_or_default().into())
 }
 
@@ -253,14 +259,17 @@ const DELETED_XID_STATUS: &str = "forgotten";
 async fn xid_status(session: &Session, redo: &Bytes) -> Result<Option<String>, PostgresError> {
     let proof = String::from_utf8_lossy(redo);
     let parts = proof.split_once(' ');
-    let Some((xid, server)) = parts.filter(|(xid, _)| xid.parse::<u64>().is_ok()) else {
+    let Some((xid, server_identity)) = parts.filter(|(xid, _)| xid.parse::<u64>().is_ok()) else {
         return Ok(None);
     };
     let sql = format!(
         "SELECT coalesce(pg_xact_status($1::xid8), '{DELETED_XID_STATUS}') WHERE ({SERVER_IDENTITY_SQL}) = $2"
     );
     Ok(session
-        .execute(&sql, &[text_parameter(&xid), text_parameter(&server)])
+        .execute(
+            &sql,
+            &[text_parameter(&xid), text_parameter(&server_identity)],
+        )
         .await?
         .pop())
 }

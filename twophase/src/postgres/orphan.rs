@@ -52,11 +52,11 @@ impl Orphans {
         if let Some(orphans) = &*orphans {
             current_orphans.retain(|name| orphans.contains(name));
         }
-        let count = current_orphans.len() as u64;
+        let orphan_count = current_orphans.len() as u64;
         *orphans = Some(current_orphans);
-        match count {
+        match orphan_count {
             0 => Ok(()),
-            count => Err(PostgresError::PreparedByStart(count)),
+            orphan_count => Err(PostgresError::PreparedByStart(orphan_count)),
         }
     }
 

@@ -78,11 +78,11 @@ impl Primary {
     /// Takes into account the history of the server that an earlier run used.
     pub(super) fn resume(&mut self, history: &str) {
         let mut fields = history.split(' ');
-        let (Some(system), Some(timeline)) = (fields.next(), fields.next()) else {
+        let (Some(system_identifier), Some(timeline)) = (fields.next(), fields.next()) else {
             return;
         };
         let earlier_instance = Instance {
-            server: [system, timeline].join(" "),
+            server: [system_identifier, timeline].join(" "),
             start_time: String::new(),
         };
         if self.instance.server.is_empty() || earlier_instance.supersedes(&self.instance) {

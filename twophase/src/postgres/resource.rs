@@ -25,6 +25,7 @@ impl Watch {
     /// Commits of the first release that this run assumed to be applied, as that release did,
     /// because they left no proof. Only the first start after an upgrade finds any.
     #[must_use]
+    #[doc(alias = "assumed_commits")]
     pub fn taken_over(&self) -> Vec<Transaction> {
         self.0.assumed_commits()
     }
@@ -42,8 +43,8 @@ impl Postgres {
     ///
     /// # Panics
     /// Panics if called outside a tokio runtime.
-    pub async fn start<W: Perform>(settings: Settings, work: W) -> Result<Self, PostgresError> {
-        Self::start_with(settings, work, NoTls).await
+    pub async fn start<W: Perform>(settings: Settings, executor: W) -> Result<Self, PostgresError> {
+        Self::start_with(settings, executor, NoTls).await
     }
 
     /// Like [`start`](Self::start), over TLS. [`parse`](super::parse) returns a connector.
@@ -55,7 +56,7 @@ impl Postgres {
     /// Panics if called outside a tokio runtime.
     pub async fn start_with<W, T>(
         settings: Settings,
-        work: W,
+        executor: W,
         tls: T,
     ) -> Result<Self, PostgresError>
     where
@@ -64,7 +65,7 @@ impl Postgres {
         <T::TlsConnect as tokio_postgres::tls::TlsConnect<Socket>>::Future: Send,
     {
         let connector = Connector::new(&settings, tls);
-        Self::start_boxed(None, settings, Arc::new(work), connector).await
+        Self::start_boxed(None, settings, Arc::new(executor), connector).await
     }
 
     /// Like [`start`](Self::start), as the participant of `node`. Several such participants may
@@ -79,9 +80,9 @@ impl Postgres {
     pub async fn start_as<W: Perform>(
         node: NodeId,
         settings: Settings,
-        work: W,
+        executor: W,
     ) -> Result<Self, PostgresError> {
-        Self::start_as_with(node, settings, work, NoTls).await
+        Self::start_as_with(node, settings, executor, NoTls).await
     }
 
     /// Like [`start_as`](Self::start_as), over TLS. [`parse`](super::parse) returns a connector.
@@ -91,10 +92,11 @@ impl Postgres {
     ///
     /// # Panics
     /// Panics if called outside a tokio runtime.
+    #[doc(alias = "start_as_node_with_tls")]
     pub async fn start_as_with<W, T>(
         node: NodeId,
         settings: Settings,
-        work: W,
+        executor: W,
         tls: T,
     ) -> Result<Self, PostgresError>
     where
@@ -103,19 +105,19 @@ impl Postgres {
         <T::TlsConnect as tokio_postgres::tls::TlsConnect<Socket>>::Future: Send,
     {
         let connector = Connector::new(&settings, tls);
-        Self::start_boxed(Some(node), settings, Arc::new(work), connector).await
+        Self::start_boxed(Some(node), settings, Arc::new(executor), connector).await
     }
 
     fn start_boxed(
         node: Option<NodeId>,
         settings: Settings,
-        work: Arc<dyn Work<PostgreSql>>,
+        executor: Arc<dyn Work<PostgreSql>>,
         connector: Connector,
     ) -> BoxFuture<'static, Result<Self, PostgresError>> {
         Box::pin(async move {
             let limits = settings.limits();
-            let (dialect, names) = PostgreSql::start(node, settings, connector).await?;
-            let participation = Participation::start(dialect, names, limits, work);
+            let (dialect, transaction_names) = PostgreSql::start(node, settings, connector).await?;
+            let participation = Participation::start(dialect, transaction_names, limits, executor);
             Ok(Self(participation.await?))
         })
     }

@@ -38,7 +38,11 @@ impl<'a> SelfSigned<'a> {
     }
 
     /// Checks the validity period, the purpose and, if one is given, the host name.
-    pub(super) fn verify(&self, name: Option<&ServerName<'_>>, now: UnixTime) -> Result<(), Error> {
+    pub(super) fn verify(
+        &self,
+        server_name: Option<&ServerName<'_>>,
+        now: UnixTime,
+    ) -> Result<(), Error> {
         let fields = &self.fields;
         if fields.version == Version::V3 {
             // Rejects unknown critical extensions.
@@ -55,7 +59,7 @@ impl<'a> SelfSigned<'a> {
         if purposes.is_some_and(|(_, purposes)| !purposes.0.contains(&SERVER_AUTH)) {
             return Err(CertificateError::InvalidPurpose.into());
         }
-        let Some(name) = name else {
+        let Some(server_name) = server_name else {
             return Ok(());
         };
         if fields
@@ -63,12 +67,12 @@ impl<'a> SelfSigned<'a> {
             .map_err(malformed_error)?
             .is_some()
         {
-            return verify_server_name(&ParsedCertificate::try_from(self.der)?, name);
+            return verify_server_name(&ParsedCertificate::try_from(self.der)?, server_name);
         }
         let mut attributes = fields.subject.0.iter().flat_map(|part| part.0.iter());
         let common_name = attributes.find(|attribute| attribute.oid == COMMON_NAME);
         match common_name.map(|attribute| attribute.value.value()) {
-            Some(host) if host.eq_ignore_ascii_case(name.to_str().as_bytes()) => Ok(()),
+            Some(host) if host.eq_ignore_ascii_case(server_name.to_str().as_bytes()) => Ok(()),
             _ => Err(CertificateError::NotValidForName.into()),
         }
     }

@@ -43,14 +43,14 @@ pub(super) fn quote_literal(value: &str) -> String {
     format!("{prefix}'{escaped}'")
 }
 
-/// Parses a column that must have a value. `name` is for the error.
+/// Parses a column that must have a value. `column_name` is for the error.
 pub(super) fn required_column<T: FromStr>(
     row: Option<&SimpleQueryRow>,
-    column: usize,
-    name: &'static str,
+    column_index: usize,
+    column_name: &'static str,
 ) -> Result<T, PostgresError> {
-    let value = row.and_then(|row| row.get(column)?.parse().ok());
-    value.ok_or(PostgresError::MissingValue(name))
+    let value = row.and_then(|row| row.get(column_index)?.parse().ok());
+    value.ok_or(PostgresError::MissingValue(column_name))
 }
 
 /// A connection.
@@ -107,11 +107,11 @@ impl Session {
     /// Like [`execute`](Self::execute), in a transaction of its own with these `SET` statements.
     pub(super) async fn execute_in_transaction(
         &self,
-        settings: &[&str],
+        set_statements: &[&str],
         sql: &str,
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<String>, PostgresError> {
-        let begin_sql = format!("BEGIN; {}", settings.join("; "));
+        let begin_sql = format!("BEGIN; {}", set_statements.join("; "));
         // The first poll sends all three in order, so neither an error nor a cancellation leaves
         // the transaction open. After an error, COMMIT rolls back.
         let (begin_result, rows, commit_result) = tokio::join!(
@@ -263,8 +263,8 @@ pub(super) const SERVER_IDENTITY_SQL: &str = "SELECT system_identifier || ' ' ||
      FROM pg_control_system()";
 
 /// Converts a timeout to the server's range. Zero would disable the timeout.
-pub(super) fn timeout_millis(limit: Duration) -> u128 {
-    limit.as_millis().clamp(1, 2_147_483_647)
+pub(super) fn timeout_millis(timeout: Duration) -> u128 {
+    timeout.as_millis().clamp(1, 2_147_483_647)
 }
 
 /// The session settings for every transaction. They enable warnings, which a role or database may
@@ -290,13 +290,13 @@ mod tests {
     #[test]
     fn a_sub_millisecond_timeout_is_rounded_up() {
         let mut settings = Settings::new(tokio_postgres::Config::new(), ClusterId(7));
-        for (limit, expected) in [
+        for (lock_timeout, expected) in [
             (Duration::ZERO, "1"),
             (Duration::from_micros(900), "1"),
             (Duration::from_secs(1), "1000"),
             (Duration::MAX, "2147483647"),
         ] {
-            settings.lock_timeout = limit;
+            settings.lock_timeout = lock_timeout;
             let settings_sql = session_settings_sql(&settings);
             let expected = format!("SET lock_timeout = {expected};");
             assert!(settings_sql.contains(&expected), "{settings_sql}");

@@ -154,8 +154,8 @@ impl MakeTlsConnect<Socket> for Tls {
 
     fn make_tls_connect(&mut self, host: &str) -> Result<Self::TlsConnect, Self::Error> {
         let mut connector = MakeRustlsConnect::new(self.build_config()?);
-        let Ok(connect) = MakeTlsConnect::<Socket>::make_tls_connect(&mut connector, host);
-        Ok(connect)
+        let Ok(tls_connect) = MakeTlsConnect::<Socket>::make_tls_connect(&mut connector, host);
+        Ok(tls_connect)
     }
 }
 
@@ -175,17 +175,17 @@ impl ServerCertVerifier for Verifier {
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
+        server_name: &ServerName<'_>,
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let name = self.verifies_name.then_some(name);
+        let server_name = self.verifies_name.then_some(server_name);
         let result = match (
             &self.roots,
             SelfSigned::find_trusted(&self.root_certificates, end_entity),
         ) {
             (None, _) => Ok(()),
-            (Some(_), Some(certificate)) => certificate.verify(name, now),
+            (Some(_), Some(certificate)) => certificate.verify(server_name, now),
             (Some(roots), None) => {
                 ParsedCertificate::try_from(end_entity).and_then(|parsed_certificate| {
                     let algorithms = self.algorithms.all;
@@ -196,7 +196,9 @@ impl ServerCertVerifier for Verifier {
                         now,
                         algorithms,
                     )?;
-                    name.map_or(Ok(()), |name| verify_server_name(&parsed_certificate, name))
+                    server_name.map_or(Ok(()), |server_name| {
+                        verify_server_name(&parsed_certificate, server_name)
+                    })
                 })
             }
         };

@@ -84,7 +84,7 @@ pub(crate) struct Bank<P, Q> {
     node_count: u16,
     pub(crate) payer: P,
     pub(crate) payee: Q,
-    _temp: TempDir,
+    _temp_dir: TempDir,
 }
 
 impl<P: Database, Q: Database> Bank<P, Q> {
@@ -99,14 +99,14 @@ impl<P: Database, Q: Database> Bank<P, Q> {
             false => (&["postgres"][..], "postgres_transfer"),
         };
         let example = build_example("twophase", features, example);
-        let temp = TempDir::with_prefix("bank-").unwrap();
-        let dir = temp.path().join("cluster");
+        let temp_dir = TempDir::with_prefix("bank-").unwrap();
+        let dir = temp_dir.path().join("cluster");
         let bank = Self {
             nodes: Processes::new(example, dir, node_count),
             node_count,
             payer,
             payee,
-            _temp: temp,
+            _temp_dir: temp_dir,
         };
         for node in bank.all_nodes() {
             bank.start_node(node, None);
@@ -263,18 +263,18 @@ impl<P: Database, Q: Database> Bank<P, Q> {
     /// At each step of a payment, kills the coordinator, the payee's participant, or the database
     /// server of one of `servers`.
     pub(crate) async fn assert_survives_kill_9_at_every_step(mut self, servers: &[NodeId]) {
-        let mut steps = Vec::new();
+        let mut kill_points = Vec::new();
         for step in ["begun", "named", "decided"] {
-            steps.push((COORDINATOR, step, Victim::Node(COORDINATOR)));
-            steps.push((COORDINATOR, step, Victim::Server(PAYEE)));
+            kill_points.push((COORDINATOR, step, Victim::Node(COORDINATOR)));
+            kill_points.push((COORDINATOR, step, Victim::Server(PAYEE)));
         }
         for step in ["asked", "prepared", "told", "carried-out"] {
-            steps.push((PAYEE, step, Victim::Node(PAYEE)));
+            kill_points.push((PAYEE, step, Victim::Node(PAYEE)));
             let servers = servers.iter().map(|server| Victim::Server(*server));
-            steps.extend(servers.map(|server| (PAYEE, step, server)));
+            kill_points.extend(servers.map(|server| (PAYEE, step, server)));
         }
         let mut payments = BTreeMap::new();
-        for (node, step, victim) in steps {
+        for (node, step, victim) in kill_points {
             self.kill_at(node, step, victim);
             let name = format!("step-{}", payments.len());
             let payment = tokio::task::spawn_blocking(self.payment_job(&name, 10));
@@ -349,10 +349,10 @@ impl<P: Database, Q: Database> Bank<P, Q> {
             Victim::Server(PAYER),
             Victim::Server(PAYEE),
         ];
-        let (mut kill_counts, mut attempts, mut rng) = ([0; 5], 0, DelayRng::default());
+        let (mut kill_counts, mut attempt_count, mut rng) = ([0; 5], 0, DelayRng::default());
         let mut payments = Payments::default();
         while let Some((_, receipt)) = payments.next(&self).await {
-            attempts += receipt.attempts;
+            attempt_count += receipt.attempts;
             if payments.finished_count.is_multiple_of(10) {
                 let victim_index = payments.finished_count / 10 % 5;
                 // At a random moment of the payments that are in flight.
@@ -364,7 +364,7 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         }
         self.assert_payments(&payments.started).await;
         println!(
-            "{} payments, asked for {attempts} times; killed: coordinator {}, participants {} and {}, their \
+            "{} payments, asked for {attempt_count} times; killed: coordinator {}, participants {} and {}, their \
              servers {} and {}; sums conserved, nothing left prepared",
             payments.finished_count,
             kill_counts[0],
@@ -384,8 +384,8 @@ async fn read_payments(database: &impl Database, sign: i64) -> BTreeMap<String, 
     });
     let payments: BTreeMap<_, _> = rows.collect();
     let balance = database.query("SELECT balance FROM account").await;
-    let sum = payments.values().sum::<i64>();
-    assert_eq!(balance, [(1_000_000 + sign * sum).to_string()]);
+    let total_amount = payments.values().sum::<i64>();
+    assert_eq!(balance, [(1_000_000 + sign * total_amount).to_string()]);
     payments
 }
 

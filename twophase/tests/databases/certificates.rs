@@ -32,23 +32,23 @@ pub(crate) fn write(dir: &Path) {
         write_file(&format!("{name}.pem"), ca.pem());
         ca
     });
-    for (file, name) in [("server", "127.0.0.1"), ("client", "bank")] {
+    for (file_stem, common_name) in [("server", "127.0.0.1"), ("client", "bank")] {
         let key = KeyPair::generate().unwrap();
-        let certificate = params_for(name).signed_by(&key, &ca).unwrap();
-        write_file(&format!("{file}.pem"), certificate.pem());
-        write_file(&format!("{file}.key"), key.serialize_pem());
+        let certificate = params_for(common_name).signed_by(&key, &ca).unwrap();
+        write_file(&format!("{file_stem}.pem"), certificate.pem());
+        write_file(&format!("{file_stem}.key"), key.serialize_pem());
     }
 }
 
 /// Replaces the server's certificate with a self-signed one for 127.0.0.1 that is marked as a CA, as
 /// those of `openssl req -x509` are.
-pub(crate) fn self_sign(dir: &Path, adjust: fn(&mut CertificateParams)) {
+pub(crate) fn self_sign(dir: &Path, adjust_params: fn(&mut CertificateParams)) {
     let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
     params
         .distinguished_name
         .push(DnType::CommonName, "localhost");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    adjust(&mut params);
+    adjust_params(&mut params);
     let key = KeyPair::generate().unwrap();
     fs::write(
         dir.join("server.pem"),

@@ -44,14 +44,17 @@ pub(crate) fn assert_each_row_names_a_test(section: &str, tests: &[&str]) {
     let mut row_count = 0;
     for table in section.split("\n\n").map(str::trim) {
         let mut lines = table.lines();
-        if !lines.next().is_some_and(|head| head.ends_with("| test |")) {
+        if !lines
+            .next()
+            .is_some_and(|header| header.ends_with("| test |"))
+        {
             continue;
         }
         for row in lines.skip(1) {
             let cell = row.trim_end_matches(" |").rsplit(" | ").next().unwrap();
-            let mut names = cell.split('`').skip(1).step_by(2).peekable();
-            assert!(names.peek().is_some(), "no test: {row}");
-            let missing_test = names.find(|test| !tests.contains(test));
+            let mut test_names = cell.split('`').skip(1).step_by(2).peekable();
+            assert!(test_names.peek().is_some(), "no test: {row}");
+            let missing_test = test_names.find(|test| !tests.contains(test));
             assert_eq!(missing_test, None, "{row}");
             row_count += 1;
         }

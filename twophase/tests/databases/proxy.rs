@@ -78,11 +78,11 @@ pub(crate) fn start_cuttable(listen_path: &Path, server_path: PathBuf) -> watch:
             let mut server = UnixStream::connect(&server_path).await.unwrap();
             let mut is_cut = is_cut.clone();
             tokio::spawn(async move {
-                let is_lost = tokio::select! {
+                let was_cut = tokio::select! {
                     _ = copy_bidirectional(&mut client, &mut server) => false,
                     is_cut = is_cut.wait_for(|is_cut| *is_cut) => is_cut.is_ok(),
                 };
-                if is_lost {
+                if was_cut {
                     drop(client);
                     core::future::pending::<()>().await;
                 }
@@ -172,8 +172,8 @@ async fn serve(
                 let Some(fault) = fault else { continue };
                 let response_len = server.read(&mut response_buffer).await.unwrap();
                 if let Fault::KillServer(pid) = fault {
-                    let mut kill = Command::new("kill");
-                    let kill_status = kill.args(["-9", &pid.to_string()]).status();
+                    let mut kill_command = Command::new("kill");
+                    let kill_status = kill_command.args(["-9", &pid.to_string()]).status();
                     assert!(kill_status.unwrap().success(), "the server is not killed");
                 }
                 if fault == Fault::StallAfterResponse {

@@ -76,10 +76,15 @@ impl ServerDir {
 
     /// Starts a server that writes its log here.
     pub(crate) fn spawn(&self, mut command: Command) -> ServerProcess {
-        let mut log = fs::OpenOptions::new();
-        let log = log.create(true).append(true).open(self.path().join("log"));
-        let log = log.unwrap();
-        command.stdout(log.try_clone().unwrap()).stderr(log);
+        let mut log_file = fs::OpenOptions::new();
+        let log_file = log_file
+            .create(true)
+            .append(true)
+            .open(self.path().join("log"));
+        let log_file = log_file.unwrap();
+        command
+            .stdout(log_file.try_clone().unwrap())
+            .stderr(log_file);
         ServerProcess(Some(Process::spawn(&mut command)))
     }
 }
@@ -92,12 +97,12 @@ impl Template {
         Self(Mutex::new(Weak::new()))
     }
 
-    pub(crate) fn get_or_create(&self, make: impl FnOnce() -> ServerDir) -> Arc<ServerDir> {
+    pub(crate) fn get_or_create(&self, create_dir: impl FnOnce() -> ServerDir) -> Arc<ServerDir> {
         let mut shared_dir = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(shared_dir) = shared_dir.upgrade() {
             return shared_dir;
         }
-        let directory = Arc::new(make());
+        let directory = Arc::new(create_dir());
         *shared_dir = Arc::downgrade(&directory);
         directory
     }

@@ -54,12 +54,12 @@ pub(crate) async fn payments_use_the_connections_of_those_before() {
     }
     let connection_count_sql =
         "SELECT count(*) FROM information_schema.processlist WHERE db = 'bank'";
-    let open_connections = server.query_number(connection_count_sql).await;
+    let open_connection_count = server.query_number(connection_count_sql).await;
     // Eight connections for work, eight for outcomes, one that holds the participant's name, and
     // this test's.
     assert!(
-        open_connections <= 8 + 8 + 1 + 1,
-        "{open_connections} connections"
+        open_connection_count <= 8 + 8 + 1 + 1,
+        "{open_connection_count} connections"
     );
 }
 

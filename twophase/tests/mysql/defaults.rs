@@ -30,17 +30,26 @@ pub(crate) async fn work_that_waits_for_a_row_commits_whatever_the_defaults() {
     let work = "UPDATE t SET value = value + 1 WHERE id = 1 AND @@completion_type = 'NO_CHAIN' \
                 /*M! AND @@idle_write_transaction_timeout = 0 */";
     let lock_waits_sql = "SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_current_waits'";
-    let mut holder = server.connection().await;
+    let mut lock_holder_connection = server.connection().await;
     for sequence in 1..=3 {
         let lock_row_sql = "BEGIN; UPDATE t SET value = value + 10 WHERE id = 1";
-        holder.query_drop(lock_row_sql).await.unwrap();
+        lock_holder_connection
+            .query_drop(lock_row_sql)
+            .await
+            .unwrap();
         let release_lock = async {
             wait_until("the work waits for the row", async || {
-                let row: Option<(String, u64)> = holder.query_first(lock_waits_sql).await.unwrap();
+                let row: Option<(String, u64)> = lock_holder_connection
+                    .query_first(lock_waits_sql)
+                    .await
+                    .unwrap();
                 row.filter(|(_, count)| *count > 0)
             })
             .await;
-            holder.query_drop("COMMIT NO RELEASE").await.unwrap();
+            lock_holder_connection
+                .query_drop("COMMIT NO RELEASE")
+                .await
+                .unwrap();
         };
         let (vote, ()) = tokio::join!(participant.prepare(sequence, work), release_lock);
         assert_eq!(vote, YES);

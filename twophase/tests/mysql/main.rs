@@ -40,7 +40,7 @@ macro_rules! tests {
         #[cfg(feature = "mysql")]
         #[tokio::test(flavor = "multi_thread")]
         async fn $test() {
-            match servers::programs() {
+            match servers::find_programs() {
                 Some(_) => $module::$test().await,
                 None => skip(stringify!($test), "there is no MariaDB server here"),
             }
@@ -55,14 +55,14 @@ macro_rules! tests {
 }
 
 /// Tests that need both a MySQL and a PostgreSQL server.
-macro_rules! payments {
+macro_rules! payment_tests {
     ($($test:ident),* $(,)?) => {
         const PAYMENT_TESTS: &[&str] = &[$(stringify!($test)),*];
     $(
         #[cfg(all(feature = "mysql", feature = "postgres"))]
         #[tokio::test(flavor = "multi_thread")]
         async fn $test() {
-            match servers::programs().is_some() && postgres_servers::program_dir().is_some() {
+            match servers::find_programs().is_some() && postgres_servers::program_dir().is_some() {
                 true => transfers::$test().await,
                 false => skip(stringify!($test), "there is no MariaDB or no PostgreSQL server here"),
             }
@@ -76,7 +76,7 @@ macro_rules! payments {
     )*};
 }
 
-payments! {
+payment_tests! {
     a_payment_commits_over_tls,
     another_amount_under_the_same_name_is_rejected,
     a_payment_survives_kill_9_at_every_step,

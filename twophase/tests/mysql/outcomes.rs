@@ -168,35 +168,38 @@ pub(crate) async fn an_old_primary_is_noticed_and_not_used() {
 async fn start_switchover_pair() -> (Server, Server, PathBuf, Opts) {
     let (old_primary, new_primary) =
         tokio::join!(start_server(), start_server_with(&["--server-id=2"]));
-    let link = old_primary.socket().with_file_name("link");
-    symlink(old_primary.socket(), &link).unwrap();
-    let opts = OptsBuilder::from_opts(old_primary.opts()).socket(link.to_str());
-    (old_primary, new_primary, link, opts.into())
+    let socket_symlink = old_primary.socket().with_file_name("link");
+    symlink(old_primary.socket(), &socket_symlink).unwrap();
+    let opts = OptsBuilder::from_opts(old_primary.opts()).socket(socket_symlink.to_str());
+    (old_primary, new_primary, socket_symlink, opts.into())
 }
 
-async fn switch_over(old_primary: &Server, new_primary: &Server, link: &Path) {
+async fn switch_over(old_primary: &Server, new_primary: &Server, socket_symlink: &Path) {
     old_primary
         .execute_as_root("SET GLOBAL read_only = 1")
         .await;
-    std::fs::remove_file(link).unwrap();
-    symlink(new_primary.socket(), link).unwrap();
+    std::fs::remove_file(socket_symlink).unwrap();
+    symlink(new_primary.socket(), socket_symlink).unwrap();
 }
 
 /// A connection that has just responded is not asked again whether it leads to the primary, and an
 /// administrator's role could still write to the old one.
 pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
-    let (old_primary, new_primary, link, opts) = start_switchover_pair().await;
+    let (old_primary, new_primary, socket_symlink, opts) = start_switchover_pair().await;
     // Create the marker table on the new server, as replication would.
     drop(Participant::start(new_primary.opts()).await);
     let mut settings = settings(opts);
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
-    let (mut attempts, mut committed_transactions) = (0, BTreeSet::new());
+    let (mut attempt_count, mut committed_transactions) = (0, BTreeSet::new());
     wait_until("a payment reaches the new primary", async || {
         for _ in 0..20 {
-            attempts += 1;
-            let (transaction, work) = (transaction_id(attempts), insert_sql(attempts).into());
+            attempt_count += 1;
+            let (transaction, work) = (
+                transaction_id(attempt_count),
+                insert_sql(attempt_count).into(),
+            );
             let event = Event::Prepare { transaction, work };
             participant.resource.tell(event);
             let vote = loop {
@@ -206,12 +209,12 @@ pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
                 }
             };
             if vote == YES {
-                participant.resource.tell(commit(attempts));
+                participant.resource.tell(commit(attempt_count));
                 committed_transactions.insert(transaction);
             }
         }
-        if attempts == 20 {
-            switch_over(&old_primary, &new_primary, &link).await;
+        if attempt_count == 20 {
+            switch_over(&old_primary, &new_primary, &socket_symlink).await;
         }
         (new_primary.query_number("SELECT count(*) FROM t").await > 0).then_some(())
     })
@@ -225,16 +228,16 @@ pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
             .map(|id| transaction_id(id.parse().unwrap()));
         let unsettled_transactions = watch.unsettled();
         let unsettled_transactions = unsettled_transactions.iter().map(|entry| entry.transaction);
-        let accounted_for: BTreeSet<_> =
+        let accounted_transactions: BTreeSet<_> =
             present_transactions.chain(unsettled_transactions).collect();
-        (accounted_for == committed_transactions).then_some(())
+        (accounted_transactions == committed_transactions).then_some(())
     })
     .await;
 }
 
 /// After a switchover, the connection that has prepared a transaction still leads to the old primary.
 pub(crate) async fn an_outcome_goes_to_the_new_primary() {
-    let (old_primary, new_primary, link, opts) = start_switchover_pair().await;
+    let (old_primary, new_primary, socket_symlink, opts) = start_switchover_pair().await;
     // One of these has the same connection ID as the holder on the old primary.
     let mut other_connections = Vec::new();
     for _ in 0..20 {
@@ -255,19 +258,19 @@ pub(crate) async fn an_outcome_goes_to_the_new_primary() {
         .query("XA RECOVER")
         .await
         .unwrap();
-    let name = &prepared_rows[0].3;
+    let xid = &prepared_rows[0].3;
     let mut replication_connection = new_primary.connection().await;
     for sql in [
-        format!("XA START '{name}'"),
+        format!("XA START '{xid}'"),
         insert_sql(1),
-        format!("INSERT INTO atomic_commit_outcome (name) VALUES ('{name}')"),
-        format!("XA END '{name}'"),
-        format!("XA PREPARE '{name}'"),
+        format!("INSERT INTO atomic_commit_outcome (name) VALUES ('{xid}')"),
+        format!("XA END '{xid}'"),
+        format!("XA PREPARE '{xid}'"),
     ] {
         replication_connection.query_drop(sql).await.unwrap();
     }
     replication_connection.disconnect().await.unwrap();
-    switch_over(&old_primary, &new_primary, &link).await;
+    switch_over(&old_primary, &new_primary, &socket_symlink).await;
     // Wait until the participant's connections are idle.
     assert!(participant.is_silent().await);
     participant.apply_outcome(commit(1)).await;
@@ -288,12 +291,12 @@ pub(crate) async fn a_restored_dump_is_noticed() {
     assert_eq!(participant.found_prepared().await, []);
     assert_eq!(participant.prepare(1, &insert_sql(1)).await, YES);
     participant.apply_outcome(commit(1)).await;
-    let mut operator = server.connection().await;
+    let mut operator_connection = server.connection().await;
     for dump_sql in [
         "CREATE TABLE dump LIKE atomic_commit_outcome",
         "INSERT INTO dump SELECT * FROM atomic_commit_outcome",
     ] {
-        operator.query_drop(dump_sql).await.unwrap();
+        operator_connection.query_drop(dump_sql).await.unwrap();
     }
     assert_eq!(participant.prepare(2, &insert_sql(2)).await, YES);
     participant.apply_outcome(commit(2)).await;
@@ -309,7 +312,7 @@ pub(crate) async fn a_restored_dump_is_noticed() {
         "CREATE TABLE atomic_commit_outcome LIKE dump",
         "INSERT INTO atomic_commit_outcome SELECT * FROM dump",
     ] {
-        operator.query_drop(restore_sql).await.unwrap();
+        operator_connection.query_drop(restore_sql).await.unwrap();
     }
     wait_until("the second is listed", async || {
         let unsettled_entries = participant.resource.watch().unsettled();
@@ -340,7 +343,7 @@ pub(crate) async fn a_limit_for_queries_hides_no_commit() {
         );
         participant.apply_outcome(commit(sequence)).await;
     }
-    let state = participant.resource.checkpoint();
+    let initial_checkpoint = participant.resource.checkpoint();
     // A restart is detected by the server's start time, in whole seconds.
     let started_at = Instant::now();
     wait_until("a restart has a second of its own", async || {
@@ -351,7 +354,7 @@ pub(crate) async fn a_limit_for_queries_hides_no_commit() {
     server.restart().await;
     wait_until("its commits are looked for", async || {
         let is_listed = !participant.resource.unsettled().is_empty();
-        (is_listed || participant.resource.checkpoint() != state).then_some(())
+        (is_listed || participant.resource.checkpoint() != initial_checkpoint).then_some(())
     })
     .await;
     assert_eq!(participant.resource.unsettled(), []);
@@ -399,16 +402,20 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
     }
     // While the participant runs, its connections hold their prepared transactions.
     drop(participant);
-    let mut operator = server.connection().await;
-    let prepared_rows: Vec<(i64, i64, i64, String)> = operator.query("XA RECOVER").await.unwrap();
-    for (.., name) in prepared_rows {
-        let verb = match name.ends_with(":1") {
+    let mut operator_connection = server.connection().await;
+    let prepared_rows: Vec<(i64, i64, i64, String)> =
+        operator_connection.query("XA RECOVER").await.unwrap();
+    for (.., xid) in prepared_rows {
+        let verb = match xid.ends_with(":1") {
             true => "ROLLBACK",
             false => "COMMIT",
         };
-        let finish_sql = format!("XA {verb} '{name}'");
+        let finish_sql = format!("XA {verb} '{xid}'");
         wait_until("no connection holds it", async || {
-            operator.query_drop(finish_sql.as_str()).await.ok()
+            operator_connection
+                .query_drop(finish_sql.as_str())
+                .await
+                .ok()
         })
         .await;
     }
@@ -474,24 +481,24 @@ pub(crate) async fn a_server_killed_among_transactions_keeps_every_guarantee() {
     settings.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
-    let (mut last_sequence, mut yes_votes, mut expected_ids) = (0, 0, Vec::new());
+    let (mut last_sequence, mut yes_vote_count, mut expected_ids) = (0, 0, Vec::new());
     for round in 1..=6 {
-        let kill_at_yes_votes = yes_votes + 5 * round;
-        let round_end = last_sequence + 60;
-        let mut in_flight = 0;
-        while last_sequence < round_end || in_flight > 0 {
-            while in_flight < 8 && last_sequence < round_end {
+        let kill_at_yes_votes = yes_vote_count + 5 * round;
+        let round_last_sequence = last_sequence + 60;
+        let mut in_flight_count = 0;
+        while last_sequence < round_last_sequence || in_flight_count > 0 {
+            while in_flight_count < 8 && last_sequence < round_last_sequence {
                 last_sequence += 1;
                 let work = insert_sql(last_sequence).into();
                 let transaction = transaction_id(last_sequence);
                 participant
                     .resource
                     .tell(Event::Prepare { transaction, work });
-                in_flight += 1;
+                in_flight_count += 1;
             }
             match participant.next_request().await {
                 Request::Vote { transaction, vote } if vote == YES => {
-                    yes_votes += 1;
+                    yes_vote_count += 1;
                     let event = match transaction.sequence % 3 {
                         0 => abort(transaction.sequence),
                         _ => {
@@ -500,12 +507,12 @@ pub(crate) async fn a_server_killed_among_transactions_keeps_every_guarantee() {
                         }
                     };
                     participant.resource.tell(event);
-                    if yes_votes == kill_at_yes_votes {
+                    if yes_vote_count == kill_at_yes_votes {
                         server.kill();
                         server.restart().await;
                     }
                 }
-                Request::Vote { .. } | Request::Done { .. } => in_flight -= 1,
+                Request::Vote { .. } | Request::Done { .. } => in_flight_count -= 1,
                 other => panic!("{other:?}"),
             }
         }

@@ -37,8 +37,9 @@ pub(crate) async fn an_unsafe_server_is_rejected_by_its_setting() {
         .await;
     let rejection = Mysql::start(settings(server.opts()), SqlWork).await;
     let rejection = rejection.map(drop).unwrap_err();
-    let names_table = matches!(&rejection, MysqlError::NotTransactional(tables) if tables == "log");
-    assert!(names_table, "{rejection}");
+    let is_table_reported =
+        matches!(&rejection, MysqlError::NotTransactional(tables) if tables == "log");
+    assert!(is_table_reported, "{rejection}");
     server
         .execute_as_root("ALTER TABLE bank.log ENGINE = InnoDB")
         .await;
@@ -152,8 +153,8 @@ pub(crate) async fn a_role_is_told_its_missing_privileges() {
         server_message.starts_with("1142 (42000): "),
         "{server_message}"
     );
-    let mut administrator = server.connection().await;
-    administrator.query_drop(create_table_sql).await.unwrap();
+    let mut admin_connection = server.connection().await;
+    admin_connection.query_drop(create_table_sql).await.unwrap();
 
     let mut participant = Participant::start(clerk_options).await;
     assert_eq!(participant.found_prepared().await, []);
@@ -242,9 +243,9 @@ pub(crate) async fn two_participants_share_a_database() {
         Participant::start(server.opts()).await,
         Participant::start_with(second_settings).await,
     ];
-    for (participant, id) in participants.iter_mut().zip([1, 2]) {
+    for (participant, row_id) in participants.iter_mut().zip([1, 2]) {
         assert_eq!(participant.found_prepared().await, []);
-        assert_eq!(participant.prepare(1, &insert_sql(id)).await, YES);
+        assert_eq!(participant.prepare(1, &insert_sql(row_id)).await, YES);
     }
     for participant in &mut participants {
         participant.apply_outcome(commit(1)).await;

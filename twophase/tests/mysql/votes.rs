@@ -164,8 +164,8 @@ pub(crate) async fn text_arrives_unchanged_on_a_used_connection() {
         assert_eq!(participant.prepare(sequence, &work).await, YES);
         participant.apply_outcome(commit(sequence)).await;
     }
-    let names = server.query("SELECT hex(name) FROM name").await;
-    assert_eq!(names, ["C3A9"; 3]);
+    let hex_names = server.query("SELECT hex(name) FROM name").await;
+    assert_eq!(hex_names, ["C3A9"; 3]);
 }
 
 /// The client library runs `init` on new connections alone, and resets a connection after each transaction.
@@ -176,13 +176,13 @@ pub(crate) async fn settings_of_the_address_hold_for_every_transaction() {
         .await;
     let set_zone_sql = vec!["SET time_zone = '+05:00'"];
     let opts = || OptsBuilder::from_opts(server.opts());
-    let after_connect = opts().after_connect(|connection| {
+    let after_connect_opts = opts().after_connect(|connection| {
         Box::pin(async move { connection.query_drop("SET time_zone = '+05:00'").await })
     });
     for (first_sequence, opts) in (1..).step_by(3).zip([
         opts().init(set_zone_sql.clone()),
         opts().setup(set_zone_sql),
-        after_connect,
+        after_connect_opts,
     ]) {
         let mut settings = settings(opts.into());
         settings.connections = 1;
@@ -265,8 +265,8 @@ pub(crate) async fn a_deadlock_is_a_no_even_if_the_work_hides_it() {
     // The heavier transaction wins: the participant is the victim.
     let mut other_connection = server.connection().await;
     other_connection.query_drop("BEGIN").await.unwrap();
-    let rows: Vec<_> = (100..200).map(|id| format!("({id})")).collect();
-    let bulk_insert_sql = format!("INSERT INTO t (id) VALUES {}", rows.join(", "));
+    let value_tuples: Vec<_> = (100..200).map(|id| format!("({id})")).collect();
+    let bulk_insert_sql = format!("INSERT INTO t (id) VALUES {}", value_tuples.join(", "));
     other_connection.query_drop(bulk_insert_sql).await.unwrap();
     let update_sql = |id| format!("UPDATE t SET value = 1 WHERE id = {id}");
     other_connection.query_drop(update_sql(2)).await.unwrap();
@@ -289,8 +289,8 @@ pub(crate) async fn a_deadlock_is_a_no_even_if_the_work_hides_it() {
     };
     let (vote, ()) = tokio::join!(participant.prepare(1, &work), cause_deadlock);
     let reason = rejection_reason(vote);
-    let is_expected = ["1399 (XAE07): ", "1614 (XA102): "].map(|code| reason.contains(code));
-    assert!(is_expected.contains(&true), "{reason}");
+    let code_matches = ["1399 (XAE07): ", "1614 (XA102): "].map(|code| reason.contains(code));
+    assert!(code_matches.contains(&true), "{reason}");
     assert_eq!(server.query("SELECT id FROM t").await, ["1", "2"]);
     let marker_count_sql = "SELECT count(*) FROM atomic_commit_outcome WHERE name LIKE '%:1:1:1'";
     assert_eq!(server.query_number(marker_count_sql).await, 0);

@@ -17,7 +17,9 @@ pub(crate) async fn fsync_off_stops_a_start_and_new_work() {
     let mut participant = Participant::start(server.config()).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    server.set("ALTER SYSTEM SET fsync = off").await;
+    server
+        .execute_and_reload("ALTER SYSTEM SET fsync = off")
+        .await;
     let mut sequence = 1;
     let reason = wait_until("new work is rejected", async || {
         sequence += 1;
@@ -97,9 +99,9 @@ pub(crate) async fn logins_with_a_default_role_survive_lost_connections_and_a_ro
         .resource
         .tell(Event::Prepare { transaction, work });
     let sleeping_count_sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-    let has_sleepers =
+    let has_sleeping_count =
         async |count| (server.query_number(sleeping_count_sql).await == count).then_some(());
-    wait_until("the work runs", async || has_sleepers(1).await).await;
+    wait_until("the work runs", async || has_sleeping_count(1).await).await;
     participant.resource.tell(abort(2));
-    wait_until("the work is stopped", async || has_sleepers(0).await).await;
+    wait_until("the work is stopped", async || has_sleeping_count(0).await).await;
 }

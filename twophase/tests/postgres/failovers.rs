@@ -56,7 +56,7 @@ impl ServerPair {
         self.standby.follow(&self.primary).await;
         if self.is_synchronous {
             let set_standby_sql = "ALTER SYSTEM SET synchronous_standby_names = 'standby'";
-            self.primary.set(set_standby_sql).await;
+            self.primary.execute_and_reload(set_standby_sql).await;
         }
     }
 
@@ -134,17 +134,17 @@ impl Bank<ServerPair, ServerPair> {
 
     /// The transactions that a participant is in doubt about. Only an operator can end one that
     /// waits for no node.
-    fn in_doubt(&self, node: NodeId) -> BTreeSet<String> {
-        let in_doubt = self.nodes.ask(&["in-doubt", &node.to_string()]);
-        let in_doubt = in_doubt.unwrap_or_else(|error| panic!("{error}"));
-        let names = in_doubt.lines().filter_map(|line| line.split(' ').next());
-        names.map(str::to_owned).collect()
+    fn in_doubt_transactions(&self, node: NodeId) -> BTreeSet<String> {
+        let listing = self.nodes.ask(&["in-doubt", &node.to_string()]);
+        let listing = listing.unwrap_or_else(|error| panic!("{error}"));
+        let transaction_ids = listing.lines().filter_map(|line| line.split(' ').next());
+        transaction_ids.map(str::to_owned).collect()
     }
 }
 
 /// The address of two servers, in this order.
-fn config_of(sockets: [&Path; 2]) -> Config {
-    let hosts = sockets.map(|socket| socket.display().to_string());
+fn config_of(socket_dirs: [&Path; 2]) -> Config {
+    let hosts = socket_dirs.map(|socket_dir| socket_dir.display().to_string());
     let config = format!("host={} user=bank dbname=postgres", hosts.join(","));
     config.parse().unwrap()
 }
@@ -242,8 +242,8 @@ pub(crate) async fn an_old_primary_that_comes_back_is_not_used() {
     old_primary.kill();
     new_primary.query("SELECT pg_promote()").await;
     // A restarted participant knows only this checkpoint.
-    let state = participant.checkpoint_state().await;
-    assert!(String::from_utf8_lossy(&state).contains(" 00000002 "));
+    let checkpoint = participant.checkpoint_state().await;
+    assert!(String::from_utf8_lossy(&checkpoint).contains(" 00000002 "));
     assert_eq!(participant.prepare(2, INSERT).await, YES);
     old_primary.restart().await;
     // Terminate all of the participant's connections except the one that holds its name.
@@ -258,7 +258,7 @@ pub(crate) async fn an_old_primary_that_comes_back_is_not_used() {
     assert_eq!(participant.prepare(3, INSERT).await, YES);
     participant.apply_outcome(commit(3)).await;
     assert_eq!(new_primary.query_number(count_sql).await, 3);
-    let state = participant.resource.checkpoint();
+    let checkpoint = participant.resource.checkpoint();
     drop(participant);
 
     // While the new primary restarts, the participant concludes nothing from transactions that the
@@ -266,7 +266,7 @@ pub(crate) async fn an_old_primary_that_comes_back_is_not_used() {
     new_primary.kill();
     let mut participant = Participant::start_with(settings).await;
     participant.found_prepared().await;
-    participant.resource.restore(state);
+    participant.resource.restore(checkpoint);
     let watch = participant.resource.watch();
     wait_until("it is reported or listed", async || {
         let failure = watch.failure().unwrap_or_default();
@@ -368,13 +368,13 @@ async fn assert_starts_with_one_unresponsive_host(backlog: u32) {
 /// A sender that simulates a server's power loss, and the settings. Another server replaces it
 /// immediately.
 fn start_stallable_proxy(server: &Server) -> (watch::Sender<()>, Settings) {
-    let (dir, socket_name) = (server.socket_dir().join("link"), ".s.PGSQL.5432");
-    std::fs::create_dir(&dir).unwrap();
+    let (proxy_dir, socket_name) = (server.socket_dir().join("link"), ".s.PGSQL.5432");
+    std::fs::create_dir(&proxy_dir).unwrap();
     let stall_tx = proxy::start_stallable(
-        &dir.join(socket_name),
+        &proxy_dir.join(socket_name),
         server.socket_dir().join(socket_name),
     );
-    let settings = Settings::new(server.config_at(&dir), ClusterId(7));
+    let settings = Settings::new(server.config_at(&proxy_dir), ClusterId(7));
     (stall_tx, settings)
 }
 
@@ -382,16 +382,16 @@ fn start_stallable_proxy(server: &Server) -> (watch::Sender<()>, Settings) {
 /// server.
 pub(crate) async fn a_commit_counts_as_soon_as_it_is_confirmed() {
     let server = Server::with_table().await;
-    let (dir, socket_name) = (server.socket_dir().join("link"), ".s.PGSQL.5432");
-    std::fs::create_dir(&dir).unwrap();
+    let (proxy_dir, socket_name) = (server.socket_dir().join("link"), ".s.PGSQL.5432");
+    std::fs::create_dir(&proxy_dir).unwrap();
     let server_path = server.socket_dir().join(socket_name);
     proxy::start(
-        &dir.join(socket_name),
+        &proxy_dir.join(socket_name),
         server_path,
         "COMMIT PREPARED",
         Fault::StallAfterResponse,
     );
-    let mut settings = Settings::new(server.config_at(&dir), ClusterId(7));
+    let mut settings = Settings::new(server.config_at(&proxy_dir), ClusterId(7));
     // Any wait for a further response lasts longer than this test.
     settings.statement_timeout = TIMEOUT * 10;
     let mut participant = Participant::start_with(settings).await;
@@ -479,11 +479,12 @@ pub(crate) async fn fail_overs_lose_nothing_that_is_not_listed() {
     );
     let mut lost_payments = payments.started;
     lost_payments.retain(|name, amount| payee_payments.get(name) != Some(amount));
-    let in_doubt = wait_until(&format!("{lost_payments:?} are listed"), async || {
-        Some(bank.in_doubt(PAYEE)).filter(|in_doubt| in_doubt.len() == lost_payments.len())
+    let in_doubt_transactions = wait_until(&format!("{lost_payments:?} are listed"), async || {
+        Some(bank.in_doubt_transactions(PAYEE))
+            .filter(|transactions| transactions.len() == lost_payments.len())
     })
     .await;
-    for name in in_doubt
+    for name in in_doubt_transactions
         .iter()
         .filter_map(|transaction| payment_names.get(transaction))
     {
@@ -492,7 +493,7 @@ pub(crate) async fn fail_overs_lose_nothing_that_is_not_listed() {
             "{name} is listed, and is there"
         );
     }
-    assert_eq!(bank.in_doubt(PAYER), BTreeSet::new());
+    assert_eq!(bank.in_doubt_transactions(PAYER), BTreeSet::new());
     println!(
         "{} payments; faults: {fault_counts:?}; lost by asynchronous failovers and listed: {}; sums \
          conserved, nothing left prepared",

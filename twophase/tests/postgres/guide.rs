@@ -17,25 +17,32 @@ pub(crate) async fn participants_of_a_cluster_directory_commit_all_or_nothing() 
     server
         .query("CREATE TABLE t (id int PRIMARY KEY CHECK (id > 0))")
         .await;
-    let directory = tempfile::tempdir().unwrap();
-    let dir =
-        ClusterDir::open_or_create(&directory.path().join("bank"), &free_addresses(3)).unwrap();
-    let coordinator = dir.start_participant::<TwoPhase, _>(NodeId(1), NoResource::default());
+    let temp_dir = tempfile::tempdir().unwrap();
+    let cluster_dir =
+        ClusterDir::open_or_create(&temp_dir.path().join("bank"), &free_addresses(3)).unwrap();
+    let coordinator =
+        cluster_dir.start_participant::<TwoPhase, _>(NodeId(1), NoResource::default());
     let mut nodes = vec![coordinator.await.unwrap()];
     for node in [NodeId(2), NodeId(3)] {
-        let cluster = dir.identity(Role::Node(node)).unwrap().name().cluster;
+        let cluster_id = cluster_dir
+            .identity(Role::Node(node))
+            .unwrap()
+            .name()
+            .cluster;
         let (database, tls) = postgres::parse(&server.address()).unwrap();
-        let bank = Postgres::start_as_with(node, Settings::new(database, cluster), SqlWork, tls);
+        let resource_future =
+            Postgres::start_as_with(node, Settings::new(database, cluster_id), SqlWork, tls);
         nodes.push(
-            dir.start_participant(node, bank.await.unwrap())
+            cluster_dir
+                .start_participant(node, resource_future.await.unwrap())
                 .await
                 .unwrap(),
         );
     }
-    let transactions = dir.client().unwrap().transactions(NodeId(1));
+    let transaction_client = cluster_dir.client().unwrap().transactions(NodeId(1));
     let insert = async |ids: [i32; 2]| {
         let work = ids.map(|id| format!("INSERT INTO t VALUES ({id})"));
-        transactions.commit((2..).map(NodeId).zip(work)).await
+        transaction_client.commit((2..).map(NodeId).zip(work)).await
     };
     // Attempts time out until the nodes have connected.
     wait_until("a transaction commits", async || insert([1, 2]).await.ok()).await;

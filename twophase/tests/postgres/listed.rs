@@ -30,9 +30,10 @@ fn discrepancies(participant: &Participant) -> Vec<(Transaction, Discrepancy)> {
 
 /// Waits for a survey that began after this call, which finds the transactions prepared so far.
 async fn wait_for_survey(server: &Server, participant: &mut Participant, sequence: u64) {
-    let name = format!("{:032x}:1:1:{sequence}", 7);
-    let prepare_sql =
-        format!("SET ROLE app; BEGIN; INSERT INTO t VALUES (9); PREPARE TRANSACTION '{name}'");
+    let transaction_name = format!("{:032x}:1:1:{sequence}", 7);
+    let prepare_sql = format!(
+        "SET ROLE app; BEGIN; INSERT INTO t VALUES (9); PREPARE TRANSACTION '{transaction_name}'"
+    );
     server.query(&prepare_sql).await;
     assert_eq!(
         participant.found_prepared().await,
@@ -59,7 +60,7 @@ fn settings(server: &Server, role: &str) -> Settings {
 
 /// A checkpoint as earlier versions have written it.
 #[derive(Debug)]
-enum Saved {
+enum LegacyCheckpoint {
     Commits {
         history: String,
         order: Vec<Transaction>,
@@ -68,28 +69,28 @@ enum Saved {
 }
 
 codec! {
-    Saved version 1 {
+    LegacyCheckpoint version 1 {
         1 since 1 Log => Commits { history, order, forgotten },
     }
 }
 
 /// After one more commit, a participant that remembers this many forgets the oldest.
-const REMEMBERED_MAX: u64 = 5_119;
+const REMEMBERED_COMMITS_MAX: u64 = 5_119;
 
 /// Inserts marker rows with the first release's names. The caller appends the range.
 const INSERT_MARKERS_SQL: &str = "INSERT INTO atomic_commit_outcome \
                     SELECT '00000000000000000000000000000007:1:1:' || n FROM generate_series";
 
 fn checkpointed_history(participant: &mut Participant) -> String {
-    let state = participant.resource.checkpoint();
-    let Saved::Commits { history, .. } = Saved::decode(state).unwrap();
+    let checkpoint = participant.resource.checkpoint();
+    let LegacyCheckpoint::Commits { history, .. } = LegacyCheckpoint::decode(checkpoint).unwrap();
     history
 }
 
-fn encode(saved: &Saved) -> Bytes {
-    let mut state = Vec::new();
-    saved.encode(&mut state);
-    state.into()
+fn encode(legacy_checkpoint: &LegacyCheckpoint) -> Bytes {
+    let mut checkpoint = Vec::new();
+    legacy_checkpoint.encode(&mut checkpoint);
+    checkpoint.into()
 }
 
 /// A participant remembers a few thousand commits. A lost commit stays listed after newer ones have
@@ -102,8 +103,8 @@ pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
     ] {
         let mut participant = Participant::start_with(settings(&server, "bank")).await;
         participant.found_prepared().await;
-        let last_sequence = lost_sequence + REMEMBERED_MAX - 1;
-        let saved = Saved::Commits {
+        let last_sequence = lost_sequence + REMEMBERED_COMMITS_MAX - 1;
+        let legacy_checkpoint = LegacyCheckpoint::Commits {
             // The history of a different server.
             history: format!("9{}", checkpointed_history(&mut participant)),
             order: (lost_sequence..=last_sequence)
@@ -116,7 +117,7 @@ pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
             lost_sequence + 1
         );
         server.query(&insert_markers_sql).await;
-        participant.resource.restore(encode(&saved));
+        participant.resource.restore(encode(&legacy_checkpoint));
         let expected = [(transaction_id(lost_sequence), discrepancy)];
         wait_until("it is listed", async || {
             (discrepancies(&participant) == expected).then_some(())
@@ -127,11 +128,11 @@ pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
         wait_for_survey(&server, &mut participant, 90_000).await;
         assert_eq!(discrepancies(&participant), expected);
 
-        let state = participant.resource.checkpoint();
+        let checkpoint = participant.resource.checkpoint();
         drop(participant);
         let mut participant = Participant::start_with(settings(&server, "bank")).await;
         participant.found_prepared().await;
-        participant.resource.restore(state);
+        participant.resource.restore(checkpoint);
         wait_for_survey(&server, &mut participant, 90_001).await;
         assert_eq!(discrepancies(&participant), expected);
         assert!(
@@ -153,8 +154,8 @@ pub(crate) async fn forgotten_commits_that_a_restart_brings_back_are_proven() {
     let mut server = server_with_role().await;
     let mut participant = Participant::start_with(settings(&server, "bank")).await;
     participant.found_prepared().await;
-    let (first_sequence, last_sequence) = (2, REMEMBERED_MAX + 1);
-    let state = encode(&Saved::Commits {
+    let (first_sequence, last_sequence) = (2, REMEMBERED_COMMITS_MAX + 1);
+    let checkpoint = encode(&LegacyCheckpoint::Commits {
         history: checkpointed_history(&mut participant),
         order: (first_sequence..=last_sequence)
             .map(transaction_id)
@@ -164,7 +165,7 @@ pub(crate) async fn forgotten_commits_that_a_restart_brings_back_are_proven() {
     server
         .query(&format!("{INSERT_MARKERS_SQL}(1, {last_sequence}) n"))
         .await;
-    participant.resource.restore(state.clone());
+    participant.resource.restore(checkpoint.clone());
     assert_eq!(participant.prepare(last_sequence + 1, INSERT).await, YES);
     let (transaction, redo) = (transaction_id(last_sequence + 1), participant.redo.clone());
     let replayed_commit = Event::Commit { transaction, redo };
@@ -181,7 +182,7 @@ pub(crate) async fn forgotten_commits_that_a_restart_brings_back_are_proven() {
 
     let mut participant = Participant::start_with(settings(&server, "bank")).await;
     participant.found_prepared().await;
-    participant.resource.restore(state);
+    participant.resource.restore(checkpoint);
     participant.apply_outcome(replayed_commit).await;
     wait_for_survey(&server, &mut participant, 90_000).await;
     assert_eq!(discrepancies(&participant), []);
@@ -206,20 +207,20 @@ pub(crate) async fn without_a_table_only_a_failover_questions_commits() {
 
     assert_eq!(participant.prepare(2, INSERT).await, YES);
     participant.apply_outcome(commit(2)).await;
-    let state = participant.resource.checkpoint();
-    participant.resource.restore(state);
+    let checkpoint = participant.resource.checkpoint();
+    participant.resource.restore(checkpoint);
     let expected_lost = [(transaction_id(1), Discrepancy::Lost)];
     wait_until("something is listed", async || {
         (!discrepancies(&participant).is_empty()).then_some(())
     })
     .await;
     assert_eq!(discrepancies(&participant), expected_lost);
-    let state = participant.checkpoint_state().await;
+    let checkpoint = participant.checkpoint_state().await;
     drop(participant);
 
     let mut participant = Participant::start_with(settings(&server, "app")).await;
     participant.found_prepared().await;
-    participant.resource.restore(state);
+    participant.resource.restore(checkpoint);
     assert_eq!(participant.prepare(3, INSERT).await, YES);
     participant.apply_outcome(commit(3)).await;
     wait_for_survey(&server, &mut participant, 10).await;
@@ -284,14 +285,14 @@ pub(crate) async fn a_manual_commit_is_listed_after_a_restart() {
     cluster.settle();
     let prepared_names = server.query("SELECT gid FROM pg_prepared_xacts").await;
     server
-        .set(&format!("COMMIT PREPARED '{}'", prepared_names[0]))
+        .execute_and_reload(&format!("COMMIT PREPARED '{}'", prepared_names[0]))
         .await;
     cluster.ask(1, Request::Abort { transaction });
     cluster.settle();
     assert_eq!(cluster.outcome(2, transaction), Some(Outcome::Abort));
     participant.resource.tell(abort(1));
-    let state = participant.checkpoint_state().await;
-    cluster.ask(2, Request::Checkpoint { state });
+    let checkpoint = participant.checkpoint_state().await;
+    cluster.ask(2, Request::Checkpoint { state: checkpoint });
     drop(participant);
 
     cluster.crash(2);
@@ -299,7 +300,7 @@ pub(crate) async fn a_manual_commit_is_listed_after_a_restart() {
     participant.found_prepared().await;
     for event in cluster.node(2).events.drain(..) {
         match event {
-            Event::Restore { state } => participant.resource.restore(state),
+            Event::Restore { state: checkpoint } => participant.resource.restore(checkpoint),
             event => participant.resource.tell(event),
         }
     }
@@ -322,7 +323,9 @@ pub(crate) async fn a_transaction_settled_as_aborted_is_not_committed() {
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     for name in server.query("SELECT gid FROM pg_prepared_xacts").await {
-        server.set(&format!("ROLLBACK PREPARED '{name}'")).await;
+        server
+            .execute_and_reload(&format!("ROLLBACK PREPARED '{name}'"))
+            .await;
     }
     participant.resource.tell(commit(1));
     wait_until("it is listed", async || {
@@ -336,12 +339,12 @@ pub(crate) async fn a_transaction_settled_as_aborted_is_not_committed() {
     );
     participant.wait_until_applied(transaction_id(1)).await;
     // From then on the log does not repeat its commit.
-    let state = participant.checkpoint_state().await;
+    let checkpoint = participant.checkpoint_state().await;
     drop(participant);
 
     let mut participant = Participant::start_with(settings(&server, "bank")).await;
     participant.found_prepared().await;
-    participant.resource.restore(state);
+    participant.resource.restore(checkpoint);
     wait_for_survey(&server, &mut participant, 90_000).await;
     assert_eq!(discrepancies(&participant), []);
 }
@@ -360,7 +363,7 @@ async fn start_with_manually_finished_transaction(
     let mut participant = Participant::start_with(rare_sweep_settings.clone()).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(sequence, INSERT).await, YES);
-    let state = encode(&Saved::Commits {
+    let checkpoint = encode(&LegacyCheckpoint::Commits {
         history: checkpointed_history(&mut participant),
         order: vec![],
         forgotten: vec![transaction_id(9)],
@@ -371,7 +374,7 @@ async fn start_with_manually_finished_transaction(
         participant.found_prepared().await,
         [transaction_id(sequence)]
     );
-    participant.resource.restore(state);
+    participant.resource.restore(checkpoint);
     assert_eq!(
         participant.found_prepared().await,
         [transaction_id(sequence)]
@@ -383,7 +386,9 @@ async fn start_with_manually_finished_transaction(
     })
     .await;
     for name in server.query("SELECT gid FROM pg_prepared_xacts").await {
-        server.set(&format!("{verb} PREPARED '{name}'")).await;
+        server
+            .execute_and_reload(&format!("{verb} PREPARED '{name}'"))
+            .await;
     }
     participant
 }

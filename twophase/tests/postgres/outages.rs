@@ -47,20 +47,20 @@ pub(crate) fn send_prepare(participant: &mut Participant, sequence: u64, work: &
 /// Until there is a vote, the transaction's other databases hold their locks. The prepared
 /// transaction is rolled back when the server is back, by the same participant or by its next run.
 pub(crate) async fn a_server_that_dies_while_it_prepares_is_a_no() {
-    for restarts in [false, true] {
+    for restarts_participant in [false, true] {
         let mut server = Server::with_table().await;
         let fault = Fault::KillServer(server.process_mut().pid());
         let mut settings = Settings::new(via_proxy(fault, &server), ClusterId(7));
         settings.statement_timeout = Duration::from_secs(3);
         let mut participant = Participant::start_with(settings).await;
         participant.found_prepared().await;
-        let vote = tokio::time::timeout(TIMEOUT, participant.prepare(1, INSERT));
-        let reason = rejection_reason(vote.await.expect("it votes"));
+        let vote_future = tokio::time::timeout(TIMEOUT, participant.prepare(1, INSERT));
+        let reason = rejection_reason(vote_future.await.expect("it votes"));
         assert!(reason.contains("did not end within 6s"), "{reason}");
         let watch = participant.resource.watch();
         assert!(watch.failure().is_some());
         server.kill();
-        if restarts {
+        if restarts_participant {
             drop(participant);
             server.restart().await;
             participant = Participant::start(server.config()).await;
@@ -164,7 +164,7 @@ pub(crate) async fn a_taken_name_rejects_all_that_wait_for_it() {
     let (config, connection_count) = via_counting_proxy(&server);
     let mut second_participant = Participant::start(config).await;
     second_participant.found_prepared().await;
-    let connections_before = connection_count.load(SeqCst);
+    let initial_connection_count = connection_count.load(SeqCst);
     (1..=10).for_each(|sequence| send_prepare(&mut second_participant, sequence, INSERT));
     for _ in 1..=10 {
         let request = second_participant.next_request().await;
@@ -175,8 +175,11 @@ pub(crate) async fn a_taken_name_rejects_all_that_wait_for_it() {
         assert!(reason.contains("start_as"), "{reason}");
     }
     // Each attempt opens a connection, and so do the surveys.
-    let attempts = connection_count.load(SeqCst) - connections_before;
-    assert!(attempts < 5, "{attempts} tries for ten transactions");
+    let attempt_count = connection_count.load(SeqCst) - initial_connection_count;
+    assert!(
+        attempt_count < 5,
+        "{attempt_count} tries for ten transactions"
+    );
 }
 
 /// Behind a pooler, the server does not notice the loss of a participant's machine, and keeps the
@@ -184,17 +187,17 @@ pub(crate) async fn a_taken_name_rejects_all_that_wait_for_it() {
 pub(crate) async fn a_lost_machine_holds_its_name_not_for_long() {
     let server = Server::start(8).await;
     if server.query_number("SHOW server_version_num").await < 140_000 {
-        let test = "a_lost_machine_holds_its_name_not_for_long";
-        return skip(test, "this server has no idle_session_timeout");
+        let test_name = "a_lost_machine_holds_its_name_not_for_long";
+        return skip(test_name, "this server has no idle_session_timeout");
     }
     server.query("CREATE TABLE t (id int)").await;
-    let (dir, socket_name) = (server.socket_dir().join("link"), ".s.PGSQL.5432");
-    std::fs::create_dir(&dir).unwrap();
+    let (proxy_dir, socket_name) = (server.socket_dir().join("link"), ".s.PGSQL.5432");
+    std::fs::create_dir(&proxy_dir).unwrap();
     let cut_tx = proxy::start_cuttable(
-        &dir.join(socket_name),
+        &proxy_dir.join(socket_name),
         server.socket_dir().join(socket_name),
     );
-    let mut settings = Settings::new(server.config_at(&dir), ClusterId(7));
+    let mut settings = Settings::new(server.config_at(&proxy_dir), ClusterId(7));
     settings.statement_timeout = Duration::from_secs(1);
     settings.sweep = Duration::from_secs(1);
     let mut participant = Participant::start_with(settings.clone()).await;
@@ -252,7 +255,7 @@ pub(crate) async fn a_table_that_is_created_later_puts_no_commit_in_question() {
         "there is a table already"
     );
     participant.apply_outcome(commit(1)).await;
-    let state = participant.resource.checkpoint();
+    let checkpoint = participant.resource.checkpoint();
     // The outcome of this transaction arrives later.
     assert_eq!(participant.prepare(2, INSERT).await, YES);
     let (transaction, redo) = (transaction_id(2), participant.redo.clone());
@@ -261,7 +264,7 @@ pub(crate) async fn a_table_that_is_created_later_puts_no_commit_in_question() {
     server.query(GRANT_MARKER_TABLE_SQL).await;
 
     let mut participant = Participant::start(config).await;
-    participant.resource.restore(state);
+    participant.resource.restore(checkpoint);
     let marker_row_sql = "SELECT name FROM atomic_commit_outcome WHERE name LIKE '%:1:1:1'";
     wait_until("it has a row, or is listed", async || {
         let is_listed = !participant.resource.unsettled().is_empty();
@@ -377,13 +380,13 @@ pub(crate) async fn a_table_out_of_reach_puts_no_commit_in_question() {
         let (transaction, redo) = (transaction_id(sequence), participant.redo.clone());
         let prepared_sequence = sequence + 2;
         assert_eq!(participant.prepare(prepared_sequence, INSERT).await, YES);
-        let state = participant.resource.checkpoint();
+        let checkpoint = participant.resource.checkpoint();
         drop(participant);
         server.query(lose_access_sql).await;
 
         let mut participant = Participant::start(config.clone()).await;
         if has_checkpoint {
-            participant.resource.restore(state);
+            participant.resource.restore(checkpoint);
         }
         participant
             .resource
@@ -451,7 +454,7 @@ pub(crate) async fn a_table_restored_without_its_rights_puts_no_commit_in_questi
 /// copy of its files reuses that number.
 pub(crate) async fn a_reused_transaction_number_proves_nothing() {
     let mut server = crate::listed::server_with_role().await;
-    server.save();
+    server.stop_and_back_up();
     server.restart().await;
     let mut config = server.config();
     config.user("app");

@@ -143,7 +143,7 @@ async fn assert_waits_for_standby(server: Server, config: Config) {
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     server
-        .set("ALTER SYSTEM SET synchronous_standby_names = 'nobody'")
+        .execute_and_reload("ALTER SYSTEM SET synchronous_standby_names = 'nobody'")
         .await;
     let reason = rejection_reason(participant.prepare(2, "INSERT INTO t VALUES (2)").await);
     assert!(!reason.is_empty());
@@ -157,7 +157,7 @@ async fn assert_waits_for_standby(server: Server, config: Config) {
     })
     .await;
     server
-        .set("ALTER SYSTEM SET synchronous_standby_names = ''")
+        .execute_and_reload("ALTER SYSTEM SET synchronous_standby_names = ''")
         .await;
     participant.wait_until_applied(transaction_id(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
@@ -176,8 +176,8 @@ pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
         let mut settings = Settings::new(config, ClusterId(7));
         let mut redo = Bytes::new();
         if role == "bank" {
-            let name = format!("{:032x}:1:1:1", 7);
-            let prepare_sql = format!("BEGIN; {INSERT}; PREPARE TRANSACTION '{name}'");
+            let transaction_name = format!("{:032x}:1:1:1", 7);
+            let prepare_sql = format!("BEGIN; {INSERT}; PREPARE TRANSACTION '{transaction_name}'");
             server.query(&prepare_sql).await;
         } else {
             let mut participant = Participant::start_with(settings.clone()).await;
@@ -195,7 +195,7 @@ pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
         let mut participant = Participant::start_with(settings).await;
         assert_eq!(participant.found_prepared().await, [transaction_id(1)]);
         server
-            .set("ALTER SYSTEM SET synchronous_standby_names = 'nobody'")
+            .execute_and_reload("ALTER SYSTEM SET synchronous_standby_names = 'nobody'")
             .await;
         let transaction = transaction_id(1);
         participant
@@ -212,7 +212,7 @@ pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
         assert!(participant.is_silent().await);
         assert_eq!(watch.unsettled(), [], "{role}");
         server
-            .set("ALTER SYSTEM SET synchronous_standby_names = ''")
+            .execute_and_reload("ALTER SYSTEM SET synchronous_standby_names = ''")
             .await;
         participant.wait_until_applied(transaction_id(1)).await;
         assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
@@ -224,8 +224,8 @@ pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
 pub(crate) async fn a_transaction_prepared_by_the_first_release_outlasts_every_restart() {
     for victim in ["server", "participant"] {
         let mut server = Server::with_table().await;
-        let name = format!("{:032x}:1:1:1", 7);
-        let prepare_sql = format!("BEGIN; {INSERT}; PREPARE TRANSACTION '{name}'");
+        let transaction_name = format!("{:032x}:1:1:1", 7);
+        let prepare_sql = format!("BEGIN; {INSERT}; PREPARE TRANSACTION '{transaction_name}'");
         server.query(&prepare_sql).await;
         let mut settings = Settings::new(server.config(), ClusterId(7));
         if victim == "participant" {
@@ -234,7 +234,7 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_outlasts_every_r
         let mut participant = Participant::start_with(settings.clone()).await;
         assert_eq!(participant.found_prepared().await, [transaction_id(1)]);
         let absent_standby_sql = "ALTER SYSTEM SET synchronous_standby_names = 'nobody'";
-        server.set(absent_standby_sql).await;
+        server.execute_and_reload(absent_standby_sql).await;
         participant.resource.tell(commit(1));
         if victim == "server" {
             let waiting_count_sql = "SELECT count(*) FROM pg_stat_activity \
@@ -261,7 +261,7 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_outlasts_every_r
         assert!(participant.is_silent().await);
         assert_eq!(participant.resource.watch().unsettled(), [], "{victim}");
         server
-            .set("ALTER SYSTEM SET synchronous_standby_names = ''")
+            .execute_and_reload("ALTER SYSTEM SET synchronous_standby_names = ''")
             .await;
         participant.wait_until_applied(transaction_id(1)).await;
         assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
@@ -311,7 +311,9 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
         } else {
             "COMMIT"
         };
-        server.set(&format!("{verb} PREPARED '{gid}'")).await;
+        server
+            .execute_and_reload(&format!("{verb} PREPARED '{gid}'"))
+            .await;
     }
     participant.resource.tell(commit(1));
     assert_eq!(
@@ -350,7 +352,7 @@ pub(crate) async fn a_commit_made_while_the_participant_was_down_is_listed() {
     drop(participant);
     let prepared_names = server.query("SELECT gid FROM pg_prepared_xacts").await;
     server
-        .set(&format!("COMMIT PREPARED '{}'", prepared_names[0]))
+        .execute_and_reload(&format!("COMMIT PREPARED '{}'", prepared_names[0]))
         .await;
 
     let mut participant = Participant::start_as(2, server.config()).await;
@@ -386,18 +388,18 @@ pub(crate) async fn a_transaction_committed_before_its_vote_is_listed() {
         assert_eq!(participant.prepare(sequence, INSERT).await, YES);
     }
     participant.apply_outcome(commit(1)).await;
-    let state = participant.resource.checkpoint();
+    let checkpoint = participant.resource.checkpoint();
     // The participant's log replays this commit.
     participant.apply_outcome(commit(2)).await;
     drop(participant);
     let prepared_names = server.query("SELECT gid FROM pg_prepared_xacts").await;
     server
-        .set(&format!("COMMIT PREPARED '{}'", prepared_names[0]))
+        .execute_and_reload(&format!("COMMIT PREPARED '{}'", prepared_names[0]))
         .await;
 
     let mut participant = Participant::start_as(2, server.config()).await;
     assert_eq!(participant.found_prepared().await, []);
-    participant.resource.restore(state);
+    participant.resource.restore(checkpoint);
     participant.resource.tell(commit(2));
     let (mut is_reported, mut is_done) = (false, false);
     let result = tokio::time::timeout(TIMEOUT, async {
@@ -415,11 +417,11 @@ pub(crate) async fn a_transaction_committed_before_its_vote_is_listed() {
     // If its log were an older copy, the commit would be right.
     let expected = [(transaction_id(3), Discrepancy::Unknown)];
     assert_eq!(wait_for_unsettled(&participant).await, expected);
-    let state = participant.resource.checkpoint();
+    let checkpoint = participant.resource.checkpoint();
     drop(participant);
     let mut participant = Participant::start_as(2, server.config()).await;
     assert_eq!(participant.found_prepared().await, []);
-    participant.resource.restore(state);
+    participant.resource.restore(checkpoint);
     assert_eq!(wait_for_unsettled(&participant).await, expected);
     assert!(
         participant
@@ -434,10 +436,10 @@ pub(crate) async fn a_transaction_committed_before_its_vote_is_listed() {
 pub(crate) async fn a_transaction_prepared_by_the_first_release_is_finished() {
     let server = Server::with_table().await;
     for sequence in [1, 2] {
-        let name = format!("{:032x}:1:1:{sequence}", 7);
+        let transaction_name = format!("{:032x}:1:1:{sequence}", 7);
         server
             .query(&format!(
-                "BEGIN; INSERT INTO t VALUES ({sequence}); PREPARE TRANSACTION '{name}'"
+                "BEGIN; INSERT INTO t VALUES ({sequence}); PREPARE TRANSACTION '{transaction_name}'"
             ))
             .await;
     }
@@ -565,10 +567,10 @@ pub(crate) async fn work_that_is_given_up_is_stopped() {
     })
     .await;
     participant.resource.tell(abort(1));
-    let vote = participant.next_request().await;
+    let vote_request = participant.next_request().await;
     assert!(
-        matches!(&vote, Request::Vote { vote: Vote::No { reason }, .. } if reason == "given up"),
-        "{vote:?}"
+        matches!(&vote_request, Request::Vote { vote: Vote::No { reason }, .. } if reason == "given up"),
+        "{vote_request:?}"
     );
     participant.wait_until_applied(transaction_id(1)).await;
     assert_eq!(

@@ -42,17 +42,17 @@ pub(crate) fn via_counting_proxy(server: &Server) -> (Config, Arc<AtomicU32>) {
 }
 
 fn start_proxy(fault: Fault, server: &Server) -> (Config, Arc<AtomicU32>) {
-    let dir = server.socket_dir().join(format!("{fault:?}"));
-    std::fs::create_dir(&dir).unwrap();
+    let proxy_dir = server.socket_dir().join(format!("{fault:?}"));
+    std::fs::create_dir(&proxy_dir).unwrap();
     let socket_name = ".s.PGSQL.5432";
     let server_path = server.socket_dir().join(socket_name);
     let connection_count = proxy::start(
-        &dir.join(socket_name),
+        &proxy_dir.join(socket_name),
         server_path,
         "PREPARE TRANSACTION",
         fault,
     );
-    (server.config_at(&dir), connection_count)
+    (server.config_at(&proxy_dir), connection_count)
 }
 
 impl Participant {

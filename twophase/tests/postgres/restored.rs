@@ -27,7 +27,7 @@ pub(crate) async fn a_copy_that_lacks_commits_is_noticed() {
         YES
     );
     participant.apply_outcome(commit(1)).await;
-    server.save();
+    server.stop_and_back_up();
     server.restart().await;
     participant.apply_outcome(commit(2)).await;
     assert_eq!(
@@ -35,7 +35,7 @@ pub(crate) async fn a_copy_that_lacks_commits_is_noticed() {
         YES
     );
     participant.apply_outcome(commit(3)).await;
-    let state = participant.resource.checkpoint();
+    let checkpoint = participant.resource.checkpoint();
     server.restore();
     server.restart().await;
 
@@ -49,7 +49,7 @@ pub(crate) async fn a_copy_that_lacks_commits_is_noticed() {
     .await;
     drop(participant);
     let mut participant = Participant::start(server.config()).await;
-    participant.resource.restore(state);
+    participant.resource.restore(checkpoint);
     assert_eq!(
         wait_for_unsettled(&participant).await,
         [(transaction_id(3), Discrepancy::Lost)]
@@ -96,17 +96,17 @@ pub(crate) async fn a_backup_without_proofs_is_noticed() {
     let server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
     participant.found_prepared().await;
-    let state = participant.resource.checkpoint();
+    let checkpoint = participant.resource.checkpoint();
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     participant.apply_outcome(commit(1)).await;
     let redo = participant.redo.clone();
     drop(participant);
-    for (state, redo) in [(None, redo), (Some(state), Bytes::new())] {
+    for (checkpoint, redo) in [(None, redo), (Some(checkpoint), Bytes::new())] {
         let restore_sql = "DROP TABLE atomic_commit_outcome; TRUNCATE t";
         server.query(restore_sql).await;
         let mut participant = Participant::start(server.config()).await;
-        if let Some(state) = state {
-            participant.resource.restore(state);
+        if let Some(checkpoint) = checkpoint {
+            participant.resource.restore(checkpoint);
         }
         let transaction = transaction_id(1);
         participant
@@ -144,7 +144,7 @@ pub(crate) async fn a_moved_database_keeps_its_commits() {
         assert_eq!(participant.prepare(sequence, INSERT).await, YES);
         participant.apply_outcome(commit(sequence)).await;
     }
-    let state = participant.resource.checkpoint();
+    let checkpoint = participant.resource.checkpoint();
     drop(participant);
     server.kill();
     server.restart().await;
@@ -161,7 +161,7 @@ pub(crate) async fn a_moved_database_keeps_its_commits() {
         [(transaction_id(3), Discrepancy::Missing)]
     );
     assert_eq!(participant.resource.watch().taken_over(), []);
-    participant.resource.restore(state);
+    participant.resource.restore(checkpoint);
     let unsettled_future = wait_until("the second is listed", async || {
         let unsettled_entries = wait_for_unsettled(&participant).await;
         (unsettled_entries.len() > 1).then_some(unsettled_entries)

@@ -18,10 +18,10 @@ use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 /// The directory of the server's programs, wherever this system has it.
 pub(crate) fn program_dir() -> Option<PathBuf> {
-    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten();
-    let mut versions: Vec<_> = versions.flatten().map(|entry| entry.path()).collect();
-    versions.sort();
-    let directories = versions
+    let version_dirs = fs::read_dir("/usr/lib/postgresql").into_iter().flatten();
+    let mut version_dirs: Vec<_> = version_dirs.flatten().map(|entry| entry.path()).collect();
+    version_dirs.sort();
+    let directories = version_dirs
         .into_iter()
         .rev()
         .map(|directory| directory.join("bin"));
@@ -69,10 +69,10 @@ impl Server {
     /// A new database, started, that lets `prepared_max` transactions be prepared.
     pub(crate) async fn start(prepared_max: u32) -> Self {
         let mut server = Self::uninitialized(prepared_max);
-        let template = server._template.data_dir();
+        let template_data_dir = server._template.data_dir();
         server
             .directory
-            .copy(&template, &server.directory.data_dir());
+            .copy(&template_data_dir, &server.directory.data_dir());
         server.restart().await;
         server
     }
@@ -189,7 +189,7 @@ impl Server {
     }
 
     /// Runs a statement that must be sent alone; settings are in force when this returns.
-    pub(crate) async fn set(&self, sql: &str) {
+    pub(crate) async fn execute_and_reload(&self, sql: &str) {
         self.query(sql).await;
         self.query("SELECT pg_reload_conf()").await;
         // Each server process reloads the settings separately, and no query shows when the last has
@@ -204,7 +204,7 @@ impl Server {
     }
 
     /// Stops the server and copies its files, like a backup or a lagging standby.
-    pub(crate) fn save(&mut self) {
+    pub(crate) fn stop_and_back_up(&mut self) {
         self.crash();
         let backup_dir = self.directory.path().join("saved");
         self.directory.copy(&self.directory.data_dir(), &backup_dir);

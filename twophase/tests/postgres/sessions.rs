@@ -28,7 +28,7 @@ pub(crate) async fn work_leaves_no_setting_behind() {
         .query("CREATE TABLE t (id int); CREATE SCHEMA s; CREATE TABLE s.t (id int)")
         .await;
     let mut participant = start_with_one_connection(&server).await;
-    for (position, setting) in [
+    for (position, set_sql) in [
         "SET search_path = s",
         "SET default_transaction_read_only = on",
         "SET synchronous_commit = off",
@@ -38,11 +38,11 @@ pub(crate) async fn work_leaves_no_setting_behind() {
     .enumerate()
     {
         let (first_sequence, second_sequence) = (2 * position as u64 + 1, 2 * position as u64 + 2);
-        let work = format!("{setting}; INSERT INTO t VALUES ({first_sequence})");
+        let work = format!("{set_sql}; INSERT INTO t VALUES ({first_sequence})");
         assert_eq!(
             participant.prepare(first_sequence, &work).await,
             YES,
-            "{setting}"
+            "{set_sql}"
         );
         participant.apply_outcome(commit(first_sequence)).await;
         let work = format!(
@@ -52,7 +52,7 @@ pub(crate) async fn work_leaves_no_setting_behind() {
         assert_eq!(
             participant.prepare(second_sequence, &work).await,
             YES,
-            "{setting}"
+            "{set_sql}"
         );
         participant.apply_outcome(commit(second_sequence)).await;
     }

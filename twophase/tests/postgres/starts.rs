@@ -37,11 +37,15 @@ fn start_service(mut service: impl Service<TwoPhase>) {
 /// everything that the database needs.
 pub(crate) async fn a_resource_of_the_first_release_around_it_is_reported() {
     let server = Server::with_table().await;
-    let start = async |cluster| {
-        let settings = Settings::new(server.config(), ClusterId(cluster));
+    let start_resource = async |cluster_id| {
+        let settings = Settings::new(server.config(), ClusterId(cluster_id));
         Postgres::start(settings, SqlWork).await.unwrap()
     };
-    let databases = [start(7).await, start(8).await, start(9).await];
+    let databases = [
+        start_resource(7).await,
+        start_resource(8).await,
+        start_resource(9).await,
+    ];
     let watches = databases.each_ref().map(Postgres::watch);
     let [
         unwrapped_database,
@@ -85,14 +89,14 @@ pub(crate) async fn a_participant_that_gets_its_nodes_name_forgets_nothing() {
     assert_eq!(participant.found_prepared().await, [transaction_id(2)]);
     participant.apply_outcome(commit(2)).await;
     participant.apply_outcome(commit(1)).await;
-    let state = participant.resource.checkpoint();
+    let checkpoint = participant.resource.checkpoint();
     drop(participant);
     // Restart the server, so that the participant checks all commits.
     server.kill();
     server.restart().await;
     let mut participant = Participant::start_as(2, server.config()).await;
     assert_eq!(participant.found_prepared().await, []);
-    participant.resource.restore(state);
+    participant.resource.restore(checkpoint);
     participant
         .resource
         .tell(Event::Commit { transaction, redo });
@@ -100,8 +104,8 @@ pub(crate) async fn a_participant_that_gets_its_nodes_name_forgets_nothing() {
     let server_start_time = server.query(start_time_sql).await;
     wait_until("they are looked for", async || {
         let is_listed = !participant.resource.unsettled().is_empty();
-        let state = participant.resource.checkpoint();
-        let has_new_history = String::from_utf8_lossy(&state).contains(&server_start_time[0]);
+        let checkpoint = participant.resource.checkpoint();
+        let has_new_history = String::from_utf8_lossy(&checkpoint).contains(&server_start_time[0]);
         (is_listed || has_new_history).then_some(())
     })
     .await;
@@ -120,7 +124,7 @@ pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() 
     assert_eq!(participant.prepare(2, INSERT).await, YES);
     let (transaction, redo) = (transaction_id(2), participant.redo.clone());
     let replayed_commit = Event::Commit { transaction, redo };
-    let mut state = participant.resource.checkpoint();
+    let mut checkpoint = participant.resource.checkpoint();
     drop(participant);
     // Restart the server, so that the participant checks all commits.
     server.kill();
@@ -130,7 +134,7 @@ pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() 
     for _ in 0..2 {
         let mut participant = Participant::start(server.config()).await;
         assert_eq!(participant.found_prepared().await, []);
-        participant.resource.restore(state);
+        participant.resource.restore(checkpoint);
         participant.resource.tell(replayed_commit.clone());
         let watch = participant.resource.watch();
         wait_until("it is reported or listed", async || {
@@ -142,12 +146,12 @@ pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() 
         let rejection = rejection_reason(participant.prepare(3, INSERT).await);
         assert!(rejection.contains("as node 2"), "{rejection}");
         assert_eq!(watch.unsettled(), []);
-        state = participant.resource.checkpoint();
+        checkpoint = participant.resource.checkpoint();
     }
 
     let mut participant = Participant::start_as(2, server.config()).await;
     assert_eq!(participant.found_prepared().await, [transaction]);
-    participant.resource.restore(state);
+    participant.resource.restore(checkpoint);
     participant.apply_outcome(replayed_commit).await;
     assert_eq!(participant.resource.unsettled(), []);
     assert_eq!(server.query_number("SELECT count(*) FROM t").await, 2);

@@ -104,7 +104,7 @@ pub(crate) async fn each_sslmode_verifies_what_it_promises() {
 pub(crate) async fn self_signed_and_old_certificates_work_or_name_the_remedy() {
     let (mut server, port) = Server::with_tls().await;
     let dir = server.socket_dir().to_owned();
-    let check = async |parameters: &str, expected: Result<(), &str>| {
+    let assert_connect_result = async |parameters: &str, expected: Result<(), &str>| {
         let parameters = parameters.replace("DIR", dir.to_str().unwrap());
         let address = format!("hostaddr=127.0.0.1 port={port} dbname=postgres");
         let result = connect(&format!("{address} user=bank password=secret {parameters}")).await;
@@ -135,19 +135,19 @@ pub(crate) async fn self_signed_and_old_certificates_work_or_name_the_remedy() {
             [Err("serverAuth"); 2],
         ),
     ];
-    for (adjust, results) in cases {
+    for (adjust_params, expected_results) in cases {
         std::fs::copy(dir.join("server.pem"), dir.join("previous.pem")).unwrap();
-        certificates::self_sign(&dir, adjust);
+        certificates::self_sign(&dir, adjust_params);
         server.process_mut().stop_with_signal("-INT");
         server.restart().await;
-        for (host, expected) in ["127.0.0.1", "localhost"].into_iter().zip(results) {
+        for (host, expected) in ["127.0.0.1", "localhost"].into_iter().zip(expected_results) {
             let verify_full_parameters =
                 format!("host={host} sslmode=verify-full sslrootcert=DIR/server.pem");
-            check(&verify_full_parameters, expected).await;
+            assert_connect_result(&verify_full_parameters, expected).await;
         }
         // The same subject with another key is not trusted.
         let previous_root_parameters = "sslmode=verify-ca sslrootcert=DIR/previous.pem";
-        check(previous_root_parameters, Err("invalid peer certificate")).await;
+        assert_connect_result(previous_root_parameters, Err("invalid peer certificate")).await;
     }
 
     certificates::use_version_1(&dir);
@@ -156,12 +156,12 @@ pub(crate) async fn self_signed_and_old_certificates_work_or_name_the_remedy() {
         server.query(&max_version_sql).await;
         server.process_mut().stop_with_signal("-INT");
         server.restart().await;
-        check(
+        assert_connect_result(
             "sslmode=require sslcert=DIR/client.pem sslkey=DIR/client.key",
             Ok(()),
         )
         .await;
-        check(
+        assert_connect_result(
             "sslmode=verify-ca sslrootcert=DIR/ca.pem",
             Err("X.509 version 3"),
         )

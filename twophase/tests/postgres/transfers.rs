@@ -45,11 +45,11 @@ pub(crate) async fn the_first_release_rejects_the_directories_of_participants() 
     payment.await.unwrap();
     let command = bank.nodes.command(&[]);
     let directory = Path::new(command.get_args().next().unwrap());
-    let versions = [COORDINATOR, PAYER, PAYEE].map(|node| {
+    let identity_versions = [COORDINATOR, PAYER, PAYEE].map(|node| {
         let identity_path = directory.join(format!("data-{node}/identity"));
         fs::read(identity_path).unwrap()[12]
     });
-    assert_eq!(versions, [1, 2, 2]);
+    assert_eq!(identity_versions, [1, 2, 2]);
 }
 
 /// The work takes six seconds, much longer than a coordinator waits for a vote or a participant for
@@ -102,23 +102,23 @@ pub(crate) async fn the_coordinator_is_lost_for_good() {
     bank.kill(Victim::Node(COORDINATOR));
     let payment = spawn_payment(&bank, "rent");
     wait_until("both are in doubt", async || {
-        let has_ended = bank.nodes.has_ended(COORDINATOR);
+        let has_coordinator_exited = bank.nodes.has_ended(COORDINATOR);
         let prepared_counts = (
             bank.payer.prepared_count().await,
             bank.payee.prepared_count().await,
         );
-        if has_ended && prepared_counts == (0, 0) {
+        if has_coordinator_exited && prepared_counts == (0, 0) {
             // The coordinator dies before any participant receives a decision. The first decision
             // may be an abort, while the nodes are connecting.
             bank.kill(Victim::Node(COORDINATOR));
             bank.start_node(COORDINATOR, Some("decided:0".to_owned()));
         }
-        (has_ended && prepared_counts == (1, 1)).then_some(())
+        (has_coordinator_exited && prepared_counts == (1, 1)).then_some(())
     })
     .await;
     for node in ["2", "3"] {
-        let in_doubt = bank.nodes.ask(&["in-doubt", node]).unwrap();
-        let (transaction, _) = in_doubt.split_once(' ').unwrap();
+        let in_doubt_listing = bank.nodes.ask(&["in-doubt", node]).unwrap();
+        let (transaction, _) = in_doubt_listing.split_once(' ').unwrap();
         let settle_args = ["settle", node, transaction, "commit"];
         assert_eq!(bank.nodes.ask(&settle_args), Ok(String::new()));
     }
@@ -150,7 +150,11 @@ pub(crate) async fn the_coordinator_is_lost_for_good() {
     let payments = ["food", "rent", "fuel"].map(|name| (name.to_owned(), 10));
     bank.assert_payments(&payments.into()).await;
     for node in ["2", "3"] {
-        let in_doubt = bank.nodes.ask(&["in-doubt", node]);
-        assert_eq!(in_doubt, Ok(String::new()), "it knows the old cluster's");
+        let in_doubt_listing = bank.nodes.ask(&["in-doubt", node]);
+        assert_eq!(
+            in_doubt_listing,
+            Ok(String::new()),
+            "it knows the old cluster's"
+        );
     }
 }

@@ -42,9 +42,9 @@ enum Action {
 }
 
 /// The number of resource managers.
-struct Machine(usize);
+struct TwoPhaseModel(usize);
 
-impl Model for Machine {
+impl Model for TwoPhaseModel {
     type State = State;
     type Action = Action;
 
@@ -129,7 +129,7 @@ impl Model for Machine {
 #[test]
 fn the_state_count_matches_the_tla_model() {
     for (manager_count, state_count) in [(3, 288), (5, 8_832), (7, 296_448)] {
-        let checker = Machine(manager_count)
+        let checker = TwoPhaseModel(manager_count)
             .checker()
             .threads(2)
             .spawn_bfs()

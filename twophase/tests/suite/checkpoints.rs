@@ -13,9 +13,9 @@ fn an_undecodable_checkpoint_stops_the_bank() {
     // No count, a count without balances, and trailing bytes.
     for bytes in [vec![], vec![1], vec![0; 16]] {
         let mut service = Limits::default().service(NodeId(2), None);
-        let mut out = Outbox::<TwoPhase>::default();
+        let mut outbox = Outbox::<TwoPhase>::default();
         let state = Bytes::from(bytes);
-        service.event(Time::ZERO, Event::Restore { state }, &mut out);
+        service.event(Time::ZERO, Event::Restore { state }, &mut outbox);
         let reason = Service::<TwoPhase>::failure(&service).expect("the node must stop");
         assert!(reason.contains("keep the data directory"), "{reason}");
 
@@ -24,7 +24,7 @@ fn an_undecodable_checkpoint_stops_the_bank() {
             boot: Boot(1),
             sequence: 1,
         };
-        service.event(Time::ZERO, Event::Abort { transaction }, &mut out);
-        assert!(out.requests.is_empty());
+        service.event(Time::ZERO, Event::Abort { transaction }, &mut outbox);
+        assert!(outbox.requests.is_empty());
     }
 }

@@ -71,11 +71,11 @@ fn costs_per_node(cost: &Bill) -> Vec<NodeCost> {
 
 /// The number of message delays and of sequential syncs up to a point in time.
 fn delays_and_syncs(elapsed: Duration) -> (u128, u128) {
-    let (delays, rest) = (
+    let (delays, remainder_nanos) = (
         elapsed.as_nanos() / MESSAGE_DELAY.as_nanos(),
         elapsed.as_nanos() % MESSAGE_DELAY.as_nanos(),
     );
-    (delays, rest / SYNC_LATENCY.as_nanos())
+    (delays, remainder_nanos / SYNC_LATENCY.as_nanos())
 }
 
 /// Node 1 coordinates and takes no part; nodes 2 to N+1 do.
@@ -107,37 +107,41 @@ fn assert_costs(
 ) {
     let cost = cost_with_separate_coordinator(presumption, votes);
     println!("{presumption:?} {votes:?}: {cost:?}");
-    let counts = costs_per_node(&cost);
+    let node_costs = costs_per_node(&cost);
     assert_eq!(
-        counts[0], coordinator_cost,
+        node_costs[0], coordinator_cost,
         "coordinator, {presumption:?} {votes:?}"
     );
-    assert_eq!(counts[1..], *participant_costs, "{presumption:?} {votes:?}");
+    assert_eq!(
+        node_costs[1..],
+        *participant_costs,
+        "{presumption:?} {votes:?}"
+    );
 }
 
 /// All participants commit updates. Each receives 2 messages and sends 2, or 1 if commit is presumed.
 #[test]
 fn a_commit_has_the_cost_of_its_presumption() {
-    for n in [2, 3, 5, 7] {
-        let votes = vec![PlannedVote::Yes; n];
-        let messages_sent = 2 * n as u64;
+    for participant_count in [2, 3, 5, 7] {
+        let votes = vec![PlannedVote::Yes; participant_count];
+        let messages_sent = 2 * participant_count as u64;
         assert_costs(
             Presumption::Abort,
             &votes,
             node_cost(2, 1, messages_sent),
-            &vec![node_cost(2, 2, 2); n],
+            &vec![node_cost(2, 2, 2); participant_count],
         );
         assert_costs(
             Presumption::Commit,
             &votes,
             node_cost(2, 2, messages_sent),
-            &vec![node_cost(2, 1, 1); n],
+            &vec![node_cost(2, 1, 1); participant_count],
         );
         assert_costs(
             Presumption::Nothing,
             &votes,
             node_cost(2, 1, messages_sent),
-            &vec![node_cost(2, 2, 2); n],
+            &vec![node_cost(2, 2, 2); participant_count],
         );
     }
 }
@@ -223,11 +227,14 @@ fn a_read_only_participant_costs_one_message() {
 /// one more delay, and includes its own vote, which saves one `Prepare`.
 #[test]
 fn a_separate_coordinator_takes_three_delays_and_four_messages_per_participant() {
-    for n in [3, 5, 7] {
-        let cost = cost_with_separate_coordinator(Presumption::Abort, &vec![PlannedVote::Yes; n]);
+    for participant_count in [3, 5, 7] {
+        let cost = cost_with_separate_coordinator(
+            Presumption::Abort,
+            &vec![PlannedVote::Yes; participant_count],
+        );
         assert_eq!(cost.outcome, Some(Outcome::Commit));
         // N prepared records and the decision, two of them one after the other.
-        assert_eq!(cost.writes_answered, n as u64 + 1);
+        assert_eq!(cost.writes_answered, participant_count as u64 + 1);
         assert_eq!(
             (
                 delays_and_syncs(cost.answered),
@@ -235,8 +242,8 @@ fn a_separate_coordinator_takes_three_delays_and_four_messages_per_participant()
             ),
             ((2, 2), (3, 3))
         );
-        assert_eq!(cost.messages_known, 3 * n as u64);
-        assert_eq!(cost.messages(), 4 * n as u64);
+        assert_eq!(cost.messages_known, 3 * participant_count as u64);
+        assert_eq!(cost.messages(), 4 * participant_count as u64);
     }
 }
 
@@ -244,11 +251,13 @@ fn a_separate_coordinator_takes_three_delays_and_four_messages_per_participant()
 /// delays, N+1 stable writes.
 #[test]
 fn the_co_located_cost_matches_gray_and_lamport() {
-    for n in [3u16, 5, 7] {
-        let votes: Vec<_> = (1..=n).map(|node| (node, PlannedVote::Yes)).collect();
-        let cost = measure_cost(n.into(), Options::default(), &votes);
-        let n = u64::from(n);
-        println!("{n} nodes: {cost:?}");
+    for participant_count in [3u16, 5, 7] {
+        let votes: Vec<_> = (1..=participant_count)
+            .map(|node| (node, PlannedVote::Yes))
+            .collect();
+        let cost = measure_cost(participant_count.into(), Options::default(), &votes);
+        let participant_count = u64::from(participant_count);
+        println!("{participant_count} nodes: {cost:?}");
         assert_eq!(cost.outcome, Some(Outcome::Commit));
         assert_eq!(
             (
@@ -257,10 +266,10 @@ fn the_co_located_cost_matches_gray_and_lamport() {
             ),
             ((2, 2), (3, 3))
         );
-        assert_eq!(cost.writes_answered, n + 1);
+        assert_eq!(cost.writes_answered, participant_count + 1);
         // Three rounds, and a fourth of acknowledgements.
-        assert_eq!(cost.messages_known, 3 * n - 3);
-        assert_eq!(cost.messages(), 4 * (n - 1));
+        assert_eq!(cost.messages_known, 3 * participant_count - 3);
+        assert_eq!(cost.messages(), 4 * (participant_count - 1));
     }
 }
 

@@ -102,9 +102,9 @@ fn cluster_with_checkpointed_heuristic_commit(actual_outcome: Outcome) -> Cluste
 fn a_heuristic_commit_that_a_checkpoint_covers_is_not_redelivered() {
     for actual_outcome in [Outcome::Commit, Outcome::Abort] {
         let mut cluster = cluster_with_checkpointed_heuristic_commit(actual_outcome);
-        let damage = cluster.node(2).protocol.status().damage;
+        let damage_count = cluster.node(2).protocol.status().damage;
         assert_eq!(
-            damage,
+            damage_count,
             usize::from(actual_outcome == Outcome::Abort),
             "{actual_outcome:?}"
         );
@@ -132,9 +132,9 @@ fn a_wrong_heuristic_decision_is_not_reported_as_the_outcome_after_reclaiming() 
     rewrite_log(&mut cluster, 2);
     let rewritten_log = cluster.node(2).disk.clone();
     // A power loss may keep any prefix of the rewritten records, on top of the old records.
-    let interrupted_logs = (0..=rewritten_log.len()).map(|length| {
+    let interrupted_logs = (0..=rewritten_log.len()).map(|kept_record_count| {
         let mut log = old_log.clone();
-        log.extend(rewritten_log.clone().into_iter().take(length));
+        log.extend(rewritten_log.clone().into_iter().take(kept_record_count));
         log
     });
     for log in interrupted_logs.chain([rewritten_log.clone()]) {
@@ -214,10 +214,10 @@ fn a_heuristic_commit_that_a_checkpoint_covers_is_not_redelivered_after_reclaimi
         cluster.settle();
         cluster.input(2, Input::Timer(Timer::Outcome(transaction)));
         cluster.settle();
-        let damage = usize::from(actual_outcome == Outcome::Abort);
+        let expected_damage_count = usize::from(actual_outcome == Outcome::Abort);
         assert_eq!(
             cluster.node(2).protocol.status().damage,
-            damage,
+            expected_damage_count,
             "{actual_outcome:?}"
         );
         assert_eq!(

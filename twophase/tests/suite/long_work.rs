@@ -86,9 +86,9 @@ fn consecutive_large_transactions_commit_over_a_slow_link() {
         for round in 1..=10 {
             let (token, work) = (Token(round), large_work(participants));
             let begin_request = Request::Begin { token, work };
-            let ended_before = outcomes(&cluster).len();
+            let previous_outcome_count = outcomes(&cluster).len();
             cluster.ask(1, begin_request);
-            run_until(&mut cluster, |c| outcomes(c).len() > ended_before);
+            run_until(&mut cluster, |c| outcomes(c).len() > previous_outcome_count);
         }
         assert_eq!(outcomes(&cluster), [Outcome::Commit; 10]);
         assert_eq!(work_messages_sent(&cluster), 10 * participants.len());
@@ -105,9 +105,10 @@ fn large_work_is_resent_once() {
     }
     let reason = AbortReason::Timeout { node: NodeId(2) };
     assert_eq!(cluster.answer(1), Some((Outcome::Abort, reason)));
-    let sent = cluster.network.iter().filter(|(_, to, _)| *to == 2);
-    let copies = sent.filter(|(.., message)| matches!(message, Message::Prepare { .. }));
-    assert_eq!(copies.count(), 2);
+    let messages_to_node_2 = cluster.network.iter().filter(|(_, to, _)| *to == 2);
+    let prepare_messages =
+        messages_to_node_2.filter(|(.., message)| matches!(message, Message::Prepare { .. }));
+    assert_eq!(prepare_messages.count(), 2);
 }
 
 /// The participant is greeted until it responds, and gets the work then.
@@ -148,7 +149,7 @@ fn large_work_is_not_resent_to_a_participant_that_votes() {
 #[test]
 fn a_burst_of_large_work_is_rejected() {
     let mut service = ExternalService::new(None, NoResource::default(), 65_536, 1);
-    let mut out = Outbox::<TwoPhase>::default();
+    let mut outbox = Outbox::<TwoPhase>::default();
     let work = large_work(&[2, 3]);
     let body = encode(&Ask::Begin { work });
     let call = |id| Call {
@@ -158,15 +159,15 @@ fn a_burst_of_large_work_is_rejected() {
         body: body.clone(),
     };
     for id in 1..=32 {
-        service.call(Time::ZERO, call(id), &mut out);
+        service.call(Time::ZERO, call(id), &mut outbox);
     }
-    assert_eq!((out.requests.len(), out.answers.len()), (32, 0));
-    service.call(Time::ZERO, call(33), &mut out);
+    assert_eq!((outbox.requests.len(), outbox.answers.len()), (32, 0));
+    service.call(Time::ZERO, call(33), &mut outbox);
     let busy_response = Answer::Refused(Refusal::Busy);
-    assert_eq!(out.answers, [(CallId(33), busy_response)]);
+    assert_eq!(outbox.answers, [(CallId(33), busy_response)]);
     // The call's outcome may never be reported, because the coordinator may have moved to another
     // machine.
-    service.abandon(Time::ZERO, CallId(1), &mut out);
-    service.call(Time::ZERO, call(34), &mut out);
-    assert_eq!((out.requests.len(), out.answers.len()), (33, 1));
+    service.abandon(Time::ZERO, CallId(1), &mut outbox);
+    service.call(Time::ZERO, call(34), &mut outbox);
+    assert_eq!((outbox.requests.len(), outbox.answers.len()), (33, 1));
 }

@@ -126,20 +126,20 @@ mod planted {
 
     #[track_caller]
     fn assert_bug_found(
-        fault: PlantedBug,
+        planted_bug: PlantedBug,
         presumption: Presumption,
         bounds: Bounds,
         requests: &[(NodeId, Request)],
     ) {
         let options = Options {
-            fault: Some(fault),
+            fault: Some(planted_bug),
             ..options(presumption)
         };
         let highest_node = requests.iter().map(|(node, _)| node.0).max();
         let node_count = highest_node.unwrap_or_default();
         let report = explore(&options, node_count, bounds, requests);
-        eprintln!("{fault:?}: {report}");
-        assert!(report.counterexample.is_some(), "{fault:?}: {report}");
+        eprintln!("{planted_bug:?}: {report}");
+        assert!(report.counterexample.is_some(), "{planted_bug:?}: {report}");
     }
 
     #[test]

@@ -24,7 +24,7 @@ fn a_heuristic_decision_is_acknowledged_when_it_is_on_disk() {
 
     // The service has no capacity for client calls.
     let mut service = ExternalService::new(None, NoResource::default(), 0, 1);
-    let mut out = Outbox::<TwoPhase>::default();
+    let mut outbox = Outbox::<TwoPhase>::default();
     let (transaction, outcome) = (first(1), Outcome::Commit);
     let call = Call {
         id: CallId(1),
@@ -35,18 +35,18 @@ fn a_heuristic_decision_is_acknowledged_when_it_is_on_disk() {
             outcome,
         }),
     };
-    service.call(Time::ZERO, call, &mut out);
-    assert_eq!(out.answers, []);
+    service.call(Time::ZERO, call, &mut outbox);
+    assert_eq!(outbox.answers, []);
 
-    for request in out.requests.drain(..) {
+    for request in outbox.requests.drain(..) {
         cluster.ask(2, request);
     }
     let participant = cluster.node(2);
     let mut records = participant.disk.values();
     assert!(records.any(|record| matches!(record, Record::ByHand { .. })));
     for event in participant.events.drain(..) {
-        service.event(Time::ZERO, event, &mut out);
+        service.event(Time::ZERO, event, &mut outbox);
     }
     let acknowledgement = Answer::Done(encode(&Told::Heard {}));
-    assert_eq!(out.answers, [(CallId(1), acknowledgement)]);
+    assert_eq!(outbox.answers, [(CallId(1), acknowledgement)]);
 }

@@ -38,10 +38,10 @@ const IN_FLIGHT: &[u8] = b"in flight";
 
 /// Stores the names that it has committed, and votes no if one is used again.
 #[derive(Clone, Default)]
-pub(super) struct UniqueNameResource(Arc<Mutex<State>>);
+pub(super) struct UniqueNameResource(Arc<Mutex<ResourceState>>);
 
 #[derive(Default)]
-pub(super) struct State {
+pub(super) struct ResourceState {
     pub(super) prepared: BTreeMap<Transaction, Bytes>,
     pub(super) committed: BTreeSet<Bytes>,
     unsettled: Vec<Transaction>,
@@ -52,7 +52,7 @@ pub(super) struct State {
     pub(super) held_events: Vec<Event>,
 }
 
-impl State {
+impl ResourceState {
     fn handle(&mut self, event: Event) {
         let request = match event {
             Event::Prepare { transaction, work } => {
@@ -98,7 +98,7 @@ impl State {
 }
 
 impl UniqueNameResource {
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, ResourceState> {
         self.0.lock().expect("no test panics with it")
     }
 
@@ -221,13 +221,13 @@ fn work(name: &'static str) -> [(NodeId, &'static str); 2] {
 async fn a_client_learns_the_outcome_of_its_transaction() {
     let cluster = TestCluster::start().await;
     let client = cluster.client();
-    let transactions = client.transactions(COORDINATOR).with_timeout(TIMEOUT);
-    let commit_result = transactions.commit(work("rent")).await;
+    let transaction_client = client.transactions(COORDINATOR).with_timeout(TIMEOUT);
+    let commit_result = transaction_client.commit(work("rent")).await;
     let committed_transaction = commit_result.expect("it is the first of this name");
-    let outcome = transactions.outcome(committed_transaction).await;
+    let outcome = transaction_client.outcome(committed_transaction).await;
     assert_eq!(outcome, Ok(Some(Outcome::Commit)));
 
-    let repeat_result = transactions.commit(work("rent")).await;
+    let repeat_result = transaction_client.commit(work("rent")).await;
     let Err(TransactionError::Aborted {
         transaction,
         reason,
@@ -240,11 +240,11 @@ async fn a_client_learns_the_outcome_of_its_transaction() {
         reason == ALREADY_COMMITTED || reason == IN_FLIGHT,
         "{reason:?}"
     );
-    let outcome = transactions.outcome(transaction).await;
+    let outcome = transaction_client.outcome(transaction).await;
     assert_eq!(outcome, Ok(Some(Outcome::Abort)));
 
     let non_member = NodeId(9);
-    let invalid_participant_result = transactions.commit([(non_member, "food")]).await;
+    let invalid_participant_result = transaction_client.commit([(non_member, "food")]).await;
     assert_eq!(
         invalid_participant_result,
         Err(TransactionError::Participants)
@@ -270,15 +270,15 @@ async fn a_client_learns_the_outcome_of_its_transaction() {
 #[tokio::test(flavor = "multi_thread")]
 async fn work_whose_outcome_is_unknown_is_done_once() {
     let cluster = TestCluster::start().await;
-    let transactions = cluster.client().transactions(COORDINATOR);
-    let transactions = transactions.with_timeout(TIMEOUT);
+    let transaction_client = cluster.client().transactions(COORDINATOR);
+    let transaction_client = transaction_client.with_timeout(TIMEOUT);
     // From here on the nodes are connected, so messages arrive.
-    let first_result = transactions.commit(work("rent")).await;
+    let first_result = transaction_client.commit(work("rent")).await;
     first_result.expect("all participants can");
 
     let gated_resource = &cluster.gated_resource;
     gated_resource.hold(|event| matches!(event, Event::Prepare { .. }));
-    let short_timeout_client = transactions
+    let short_timeout_client = transaction_client
         .clone()
         .with_timeout(Duration::from_millis(500));
     let result = short_timeout_client.commit(work("food")).await;
@@ -287,15 +287,15 @@ async fn work_whose_outcome_is_unknown_is_done_once() {
     let has_arrived = || !gated_resource.state().held_events.is_empty();
     until("the first attempt is at its participant", has_arrived).await;
     gated_resource.release();
-    let retry = async {
+    let retry_future = async {
         loop {
-            match transactions.commit(work("food")).await {
+            match transaction_client.commit(work("food")).await {
                 Err(TransactionError::Aborted { reason, .. }) if reason == IN_FLIGHT => {}
                 other => return other,
             }
         }
     };
-    match timeout(TIMEOUT, retry).await {
+    match timeout(TIMEOUT, retry_future).await {
         Ok(Err(TransactionError::Aborted { reason, .. })) => assert_eq!(reason, ALREADY_COMMITTED),
         other => panic!("{other:?}"),
     }
@@ -306,10 +306,10 @@ async fn work_whose_outcome_is_unknown_is_done_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outcome_that_is_not_applied_is_counted() {
     let cluster = TestCluster::start().await;
-    let transactions = cluster.client().transactions(COORDINATOR);
+    let transaction_client = cluster.client().transactions(COORDINATOR);
     let gated_resource = &cluster.gated_resource;
     gated_resource.hold(|event| matches!(event, Event::Commit { .. }));
-    let transaction = transactions.commit(work("rent")).await;
+    let transaction = transaction_client.commit(work("rent")).await;
     let transaction = transaction.expect("all participants can");
     let has_unconfirmed = |counts: &Counts| counts.unconfirmed_ns > 0;
     cluster
@@ -321,9 +321,9 @@ async fn an_outcome_that_is_not_applied_is_counted() {
     cluster
         .wait_for_counts(GATED_PARTICIPANT, "it is listed", is_listed)
         .await;
-    let in_doubt = transactions.in_doubt(GATED_PARTICIPANT).await;
+    let in_doubt = transaction_client.in_doubt(GATED_PARTICIPANT).await;
     assert_eq!(in_doubt, Ok(vec![(transaction, Vec::new())]));
-    let settle_future = transactions.settle(GATED_PARTICIPANT, transaction, Outcome::Commit);
+    let settle_future = transaction_client.settle(GATED_PARTICIPANT, transaction, Outcome::Commit);
     assert_eq!(settle_future.await, Ok(()));
     let is_settled = |counts: &Counts| counts.unsettled == 0;
     cluster
@@ -350,16 +350,16 @@ async fn a_wrong_decision_of_an_operator_is_listed_until_it_is_settled_once_more
 /// Node 2 commits by a heuristic decision, and the other participant votes no.
 async fn check_wrong_heuristic_decision(settles_again: bool) {
     let cluster = TestCluster::start().await;
-    let transactions = cluster.client().transactions(COORDINATOR);
-    let transactions = transactions.with_timeout(TIMEOUT);
+    let transaction_client = cluster.client().transactions(COORDINATOR);
+    let transaction_client = transaction_client.with_timeout(TIMEOUT);
     let gated_resource = &cluster.gated_resource;
     gated_resource.state().committed.insert("rent".into());
     gated_resource.hold(|event| matches!(event, Event::Prepare { .. }));
-    let commit_client = transactions.clone();
+    let commit_client = transaction_client.clone();
     let commit_task = tokio::spawn(async move { commit_client.commit(work("rent")).await });
     let wait_for_in_doubt = async {
         loop {
-            let in_doubt = transactions.in_doubt(FIRST_PARTICIPANT).await;
+            let in_doubt = transaction_client.in_doubt(FIRST_PARTICIPANT).await;
             if let [(transaction, _)] = in_doubt.expect("it responds")[..] {
                 return transaction;
             }
@@ -367,7 +367,7 @@ async fn check_wrong_heuristic_decision(settles_again: bool) {
     };
     let transaction = timeout(TIMEOUT, wait_for_in_doubt).await;
     let transaction = transaction.expect("it can do the work");
-    let settle_future = transactions.settle(FIRST_PARTICIPANT, transaction, Outcome::Commit);
+    let settle_future = transaction_client.settle(FIRST_PARTICIPANT, transaction, Outcome::Commit);
     assert_eq!(settle_future.await, Ok(()));
     gated_resource.release();
     let commit_result = commit_task.await.expect("it does not panic");
@@ -381,18 +381,19 @@ async fn check_wrong_heuristic_decision(settles_again: bool) {
         .wait_for_counts(FIRST_PARTICIPANT, "the damage counts", has_damage)
         .await;
     // Retry, as a client would after a lost response.
-    let repeated_settle = transactions.settle(FIRST_PARTICIPANT, transaction, Outcome::Commit);
+    let repeated_settle =
+        transaction_client.settle(FIRST_PARTICIPANT, transaction, Outcome::Commit);
     assert_eq!(repeated_settle.await, Ok(()));
-    let in_doubt = transactions.in_doubt(FIRST_PARTICIPANT).await;
+    let in_doubt = transaction_client.in_doubt(FIRST_PARTICIPANT).await;
     assert_eq!(in_doubt, Ok(vec![(transaction, Vec::new())]));
     let acknowledge_result = match settles_again {
         true => {
-            transactions
+            transaction_client
                 .settle(FIRST_PARTICIPANT, transaction, Outcome::Abort)
                 .await
         }
         false => {
-            transactions
+            transaction_client
                 .acknowledge_damage(FIRST_PARTICIPANT, transaction)
                 .await
         }

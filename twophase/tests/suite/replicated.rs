@@ -28,7 +28,7 @@ use std::{
 use tokio::time::timeout;
 use twophase::{ReplicatedCoordinator, ReplicatedTwoPhase, TwoPhase};
 
-type Replicated = ReplicatedTwoPhase<Raft>;
+type RaftTwoPhase = ReplicatedTwoPhase<Raft>;
 
 /// The participants. Nodes 3, 4 and 5 coordinate.
 const FIRST_PARTICIPANT: NodeId = NodeId(1);
@@ -47,12 +47,12 @@ fn the_text_of_a_status_shows_all_parts_of_a_machine() {
         let node = node.expect("an empty disk");
         assert_eq!(node.describe(), format!("{:?}", node.status()));
     }
-    assert_describes_full_status::<Replicated>();
+    assert_describes_full_status::<RaftTwoPhase>();
     assert_describes_full_status::<Sharded<Raft, TwoPhase>>();
 }
 
 struct TestCluster {
-    running_nodes: BTreeMap<NodeId, RunningNode<Replicated>>,
+    running_nodes: BTreeMap<NodeId, RunningNode<RaftTwoPhase>>,
     first_resource: UniqueNameResource,
     second_resource: UniqueNameResource,
     dir: TestDir,
@@ -83,7 +83,7 @@ impl TestCluster {
     }
 
     async fn start_node(&mut self, node: NodeId, resource: impl Resource + 'static) {
-        let mut settings = self.dir.small_settings::<Replicated>(node);
+        let mut settings = self.dir.small_settings::<RaftTwoPhase>(node);
         settings.protocol.replicas = Some(3);
         // On a busy machine the nodes take long to connect.
         settings.protocol.outer.vote_rounds = u32::MAX;
@@ -94,17 +94,17 @@ impl TestCluster {
             .insert(node, start_result.expect("it starts"));
     }
 
-    fn transactions(&self) -> Transactions {
+    fn transaction_client(&self) -> Transactions {
         let client = self.dir.client().expect("its certificate is there");
         client.transactions_at_leader().with_timeout(TIMEOUT)
     }
 
     /// Stops the coordinator's machine permanently.
     fn stop_coordinator(&mut self) {
-        let as_leader = |(node, running_node): (&NodeId, &RunningNode<Replicated>)| {
+        let id_if_leader = |(node, running_node): (&NodeId, &RunningNode<RaftTwoPhase>)| {
             (running_node.status().leader == Some(*node)).then_some(*node)
         };
-        let leader = self.running_nodes.iter().find_map(as_leader);
+        let leader = self.running_nodes.iter().find_map(id_if_leader);
         let leader = leader.expect("it has just responded");
         self.running_nodes.remove(&leader);
     }
@@ -117,10 +117,10 @@ fn work(name: &'static str) -> [(NodeId, &'static str); 2] {
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_continue_when_the_machine_of_the_coordinator_is_lost() {
     let mut cluster = TestCluster::start().await;
-    let transactions = cluster.transactions();
-    let commit_result = transactions.commit(work("rent")).await;
+    let transaction_client = cluster.transaction_client();
+    let commit_result = transaction_client.commit(work("rent")).await;
     commit_result.expect("all participants can");
-    let invalid_participant_result = transactions.commit([(HOSTED, "rent")]).await;
+    let invalid_participant_result = transaction_client.commit([(HOSTED, "rent")]).await;
     assert_eq!(
         invalid_participant_result,
         Err(TransactionError::Participants)
@@ -130,13 +130,16 @@ async fn transactions_continue_when_the_machine_of_the_coordinator_is_lost() {
         boot: Boot(1),
         sequence: 1,
     };
-    assert_eq!(transactions.outcome(foreign_transaction).await, Ok(None));
+    assert_eq!(
+        transaction_client.outcome(foreign_transaction).await,
+        Ok(None)
+    );
 
     cluster.stop_coordinator();
-    let transactions = transactions.with_timeout(ATTEMPT_TIMEOUT);
+    let transaction_client = transaction_client.with_timeout(ATTEMPT_TIMEOUT);
     let retry_commit = async {
         loop {
-            match transactions.commit(work("food")).await {
+            match transaction_client.commit(work("food")).await {
                 Ok(_) => return,
                 Err(TransactionError::Aborted { reason, .. }) if reason == ALREADY_COMMITTED => {
                     return;
@@ -157,7 +160,7 @@ async fn transactions_continue_when_the_machine_of_the_coordinator_is_lost() {
 /// they sent new transactions to a silent machine until its connection timed out.
 #[tokio::test(start_paused = true)]
 async fn a_coordinator_that_is_shut_down_hands_over_to_one_with_a_later_epoch() {
-    let nodes = runtime::cluster::<Replicated>(3, &Options::default(), &Default::default());
+    let nodes = runtime::cluster::<RaftTwoPhase>(3, &Options::default(), &Default::default());
     let mut nodes = nodes.expect("the defaults fit");
     let mut leader_watch = nodes[0].watch().led();
     let first_leadership = leader_watch.wait_for(|(_, leader)| leader.is_some()).await;
@@ -179,19 +182,19 @@ async fn a_coordinator_that_is_shut_down_hands_over_to_one_with_a_later_epoch() 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outcome_outlives_the_machine_that_decided_it() {
     let mut cluster = TestCluster::start().await;
-    let transactions = cluster.transactions();
+    let transaction_client = cluster.transaction_client();
     let second_resource = cluster.second_resource.clone();
     second_resource.hold(|event| matches!(event, Event::Commit { .. }));
-    let transaction = transactions.commit(work("rent")).await;
+    let transaction = transaction_client.commit(work("rent")).await;
     let transaction = transaction.expect("all participants can");
     cluster.stop_coordinator();
     // An operator's query, which has only the transaction ID.
     let client = cluster.dir.client().expect("its certificate is there");
-    let transactions = client.transactions(transaction.coordinator);
-    let transactions = transactions.with_timeout(ATTEMPT_TIMEOUT);
+    let transaction_client = client.transactions(transaction.coordinator);
+    let transaction_client = transaction_client.with_timeout(ATTEMPT_TIMEOUT);
     let final_outcome = async {
         loop {
-            if let Ok(outcome) = transactions.outcome(transaction).await {
+            if let Ok(outcome) = transaction_client.outcome(transaction).await {
                 return outcome;
             }
         }
@@ -211,10 +214,10 @@ async fn an_outcome_outlives_the_machine_that_decided_it() {
 
 /// A transaction between two participants, step by step.
 struct Scenario {
-    world: World<Replicated>,
+    world: World<RaftTwoPhase>,
     coordinator: NodeId,
     /// The participants that have voted and do not know the outcome.
-    in_doubt: BTreeSet<NodeId>,
+    in_doubt_nodes: BTreeSet<NodeId>,
     outcomes: BTreeMap<NodeId, Outcome>,
 }
 
@@ -235,12 +238,12 @@ impl Scenario {
             settle: Duration::from_secs(2),
             ..Laboratory::default()
         };
-        let world = laboratory.world::<Replicated>().expect("it starts");
-        let coordinator = world.protocol(NodeId(5)).and_then(Replicated::leader);
+        let world = laboratory.world::<RaftTwoPhase>().expect("it starts");
+        let coordinator = world.protocol(NodeId(5)).and_then(RaftTwoPhase::leader);
         Self {
             world,
             coordinator: coordinator.expect("one is elected"),
-            in_doubt: BTreeSet::new(),
+            in_doubt_nodes: BTreeSet::new(),
             outcomes: BTreeMap::new(),
         }
     }
@@ -259,7 +262,11 @@ impl Scenario {
         self.outcomes.clear();
         self.begin_transaction(participants);
         let deadline = self.world.now() + duration;
-        while self.world.next().is_some_and(|next| next <= deadline) {
+        while self
+            .world
+            .next()
+            .is_some_and(|next_event_at| next_event_at <= deadline)
+        {
             self.step();
         }
         self.outcomes.values().eq(&[Outcome::Commit; 2])
@@ -282,7 +289,7 @@ impl Scenario {
         for (node, event) in self.world.take_told() {
             let (transaction, outcome) = match event {
                 Event::Prepare { transaction, work } => {
-                    self.in_doubt.insert(node);
+                    self.in_doubt_nodes.insert(node);
                     let vote = Vote::Yes { redo: work };
                     self.request(node, Request::Vote { transaction, vote });
                     continue;
@@ -291,7 +298,7 @@ impl Scenario {
                 Event::Abort { transaction } => (transaction, Outcome::Abort),
                 _ => continue,
             };
-            self.in_doubt.remove(&node);
+            self.in_doubt_nodes.remove(&node);
             self.outcomes.insert(node, outcome);
             let kept = Kept::Resource;
             self.request(node, Request::Done { transaction, kept });
@@ -309,9 +316,9 @@ impl Scenario {
 #[test]
 fn no_participant_stays_in_doubt_at_whatever_step_the_coordinator_is_lost() {
     let mut seen_outcomes = BTreeSet::new();
-    for steps in 0.. {
+    for step_count in 0.. {
         let mut scenario = Scenario::begin();
-        (0..steps).for_each(|_| scenario.step());
+        (0..step_count).for_each(|_| scenario.step());
         if scenario.outcomes.len() == 2 {
             break;
         }
@@ -319,11 +326,18 @@ fn no_participant_stays_in_doubt_at_whatever_step_the_coordinator_is_lost() {
             .world
             .crash(Scenario::node_index(scenario.coordinator), None);
         let deadline = scenario.world.now() + Duration::from_secs(10);
-        while scenario.world.next().is_some_and(|next| next <= deadline) {
+        while scenario
+            .world
+            .next()
+            .is_some_and(|next_event_at| next_event_at <= deadline)
+        {
             scenario.step();
         }
-        let in_doubt = &scenario.in_doubt;
-        assert!(in_doubt.is_empty(), "after {steps} steps: {in_doubt:?}");
+        let in_doubt_nodes = &scenario.in_doubt_nodes;
+        assert!(
+            in_doubt_nodes.is_empty(),
+            "after {step_count} steps: {in_doubt_nodes:?}"
+        );
         seen_outcomes.extend(scenario.outcomes.into_values());
     }
     assert_eq!(
@@ -340,9 +354,9 @@ fn transactions_commit_with_any_one_link_cut() {
         let mut scenario = Scenario::with_replicas(replica_count);
         let links = node_ids().flat_map(|from| node_ids().map(move |to| (from, to)));
         for (from, to) in links.filter(|(from, to)| from != to) {
-            for cuts in [&[(from, to)][..], &[(from, to), (to, from)]] {
-                let case = format!("{replica_count} replicas, cuts {cuts:?}");
-                for (from, to) in cuts {
+            for cut_links in [&[(from, to)][..], &[(from, to), (to, from)]] {
+                let case = format!("{replica_count} replicas, cuts {cut_links:?}");
+                for (from, to) in cut_links {
                     scenario.world.cut(*from, *to);
                 }
                 // This transaction may time out before both sides have found a relay.
@@ -351,7 +365,7 @@ fn transactions_commit_with_any_one_link_cut() {
                     scenario.commits_within([from, to], relayed_timeout),
                     "{case}"
                 );
-                for (from, to) in cuts {
+                for (from, to) in cut_links {
                     scenario.world.mend(*from, *to);
                 }
                 let relay_counts = [(); 5].map(|()| {
@@ -374,8 +388,8 @@ fn a_machine_reports_that_it_no_longer_coordinates() {
         settle: Duration::from_secs(2),
         ..Laboratory::default()
     };
-    let mut world = laboratory.world::<Replicated>().expect("it starts");
-    let leader = world.protocol(NodeId(1)).and_then(Replicated::leader);
+    let mut world = laboratory.world::<RaftTwoPhase>().expect("it starts");
+    let leader = world.protocol(NodeId(1)).and_then(RaftTwoPhase::leader);
     let leader = leader.expect("one is elected");
     world.take_told();
     for other in (1..=3).map(NodeId).filter(|node| *node != leader) {
@@ -383,7 +397,10 @@ fn a_machine_reports_that_it_no_longer_coordinates() {
         world.cut(other, leader);
     }
     let deadline = world.now() + Duration::from_secs(5);
-    while world.next().is_some_and(|next| next <= deadline) {
+    while world
+        .next()
+        .is_some_and(|next_event_at| next_event_at <= deadline)
+    {
         world.step().expect("every promise holds");
     }
     let mut events = world.take_told();
@@ -429,20 +446,24 @@ fn calls_to_a_coordinator_that_has_moved_get_a_response() {
 
 /// `service` has capacity for one call.
 fn assert_responds_after_coordinator_moves(mut service: impl Service<TwoPhase>, body: &Bytes) {
-    let mut out = Outbox::<TwoPhase>::default();
+    let mut outbox = Outbox::<TwoPhase>::default();
     let call = |id| Call {
         id: CallId(id),
         client: ClientId(0),
         sequence: Sequence(1),
         body: body.clone(),
     };
-    service.call(Time::ZERO, call(1), &mut out);
+    service.call(Time::ZERO, call(1), &mut outbox);
     let moved_event = Event::Rejected {
         token: COORDINATOR_MOVED,
         reason: Reason::NotCoordinator { hint: None },
     };
-    service.event(Time::ZERO, moved_event, &mut out);
-    service.call(Time::ZERO, call(2), &mut out);
-    assert_eq!(out.answers, [(CallId(1), Answer::Unknown)]);
-    assert_eq!(out.requests.len(), 2, "there is room for the second call");
+    service.event(Time::ZERO, moved_event, &mut outbox);
+    service.call(Time::ZERO, call(2), &mut outbox);
+    assert_eq!(outbox.answers, [(CallId(1), Answer::Unknown)]);
+    assert_eq!(
+        outbox.requests.len(),
+        2,
+        "there is room for the second call"
+    );
 }

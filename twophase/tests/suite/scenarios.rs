@@ -114,25 +114,25 @@ fn a_coordinator_that_has_moved_owes_no_response() {
 #[test]
 fn a_commit_that_a_restart_does_not_redeliver_is_lost() {
     fn check<W: Words<TwoPhase>>() {
-        let (a, b, transaction) = (NodeId(1), NodeId(2), first(1));
+        let (node_a, node_b, transaction) = (NodeId(1), NodeId(2), first(1));
         let mut words = W::default();
         let begin_request = words.request(&["begin", "a", "T", "b"]);
         let Some(Ok((_, Request::Begin { token, .. }))) = begin_request else {
             panic!("it begins a transaction");
         };
-        words.told(a, &Event::Started { token, transaction });
+        words.told(node_a, &Event::Started { token, transaction });
         let redo = Bytes::new();
-        words.told(b, &Event::Commit { transaction, redo });
+        words.told(node_b, &Event::Commit { transaction, redo });
         let has_committed = |words: &W| {
             let expectation_result = words.expect(&["outcome", "T", "commit", "at", "b"]);
             expectation_result.expect("it is an expectation").is_ok()
         };
-        words.crashed(b);
+        words.crashed(node_b);
         assert!(has_committed(&words), "it has not started yet");
-        words.restarted(b);
+        words.restarted(node_b);
         assert!(!has_committed(&words), "it was told nothing");
         let state = Bytes::new();
-        words.told(b, &Event::Restore { state });
+        words.told(node_b, &Event::Restore { state });
         assert!(has_committed(&words), "the checkpoint may hold it");
     }
     check::<CommitWords>();

@@ -16,8 +16,8 @@ mod planted {
     use consensus_core::sim::Settings;
     use twophase::{Options, PlantedBug, Presumption};
 
-    fn seed_budget(fault: PlantedBug) -> (u64, Settings) {
-        let seed_count = match fault {
+    fn seed_budget(planted_bug: PlantedBug) -> (u64, Settings) {
+        let seed_count = match planted_bug {
             PlantedBug::VoteBeforeDisk
             | PlantedBug::CommitBeforeDisk
             | PlantedBug::WrongEarly
@@ -32,9 +32,9 @@ mod planted {
         (seed_count, Settings::default())
     }
 
-    fn plant(fault: PlantedBug, options: &mut Options) {
-        options.fault = Some(fault);
-        if fault == PlantedBug::LatePrepare {
+    fn plant(planted_bug: PlantedBug, options: &mut Options) {
+        options.fault = Some(planted_bug);
+        if planted_bug == PlantedBug::LatePrepare {
             options.presumption = Presumption::Commit;
         }
     }

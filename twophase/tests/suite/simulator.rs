@@ -64,8 +64,10 @@ impl<const BROKEN: bool> Protocol for MinimalAlgorithm<BROKEN> {
             Input::Unreachable(node) => Input::Unreachable(node),
             Input::Reclaim(before) => Input::Reclaim(before),
         };
-        let durable = effects.durable();
-        let stepper = self.stepper.get_or_insert_with(|| Stepper::new(durable));
+        let durable_lsn = effects.durable();
+        let stepper = self
+            .stepper
+            .get_or_insert_with(|| Stepper::new(durable_lsn));
         stepper.step(
             &mut self.protocol,
             now,
@@ -179,10 +181,10 @@ fn a_minimised_run_has_no_fault_that_the_algorithm_does_not_tolerate() {
 }
 
 /// The failure message of a test with these settings and option changes.
-fn failure_message(settings: &Settings, adjust: fn(&mut Options)) -> String {
-    let result = catch_unwind(|| hold::<MinimalAlgorithm<true>>(7..8, settings, &adjust));
-    let panic = result.expect_err("a bug is planted");
-    *panic.downcast().expect("a text")
+fn failure_message(settings: &Settings, adjust_options: fn(&mut Options)) -> String {
+    let result = catch_unwind(|| hold::<MinimalAlgorithm<true>>(7..8, settings, &adjust_options));
+    let panic_payload = result.expect_err("a bug is planted");
+    *panic_payload.downcast().expect("a text")
 }
 
 #[test]
@@ -195,12 +197,12 @@ fn a_failing_seed_is_replayed_under_the_options_of_its_test() {
         liveness: Duration::from_secs(5),
         ..Settings::default()
     };
-    for text in [
+    for message in [
         failure_message(&defaults, |options| options.resend *= 2),
         failure_message(&short_liveness_settings, |_| {}),
     ] {
-        assert!(!text.contains("cargo xtask"), "{text}");
-        assert!(text.contains("run_with::<"), "{text}");
-        assert!(text.contains(">(7, &settings"), "{text}");
+        assert!(!message.contains("cargo xtask"), "{message}");
+        assert!(message.contains("run_with::<"), "{message}");
+        assert!(message.contains(">(7, &settings"), "{message}");
     }
 }

@@ -59,11 +59,11 @@ fn a_no_that_another_participant_relied_on_survives_log_compaction() {
 /// participant, and reports that it has ended.
 #[test]
 fn a_transaction_that_its_coordinator_forgot_is_not_committed_later() {
-    for is_late in [false, true] {
+    for is_work_late in [false, true] {
         let mut cluster = cluster(2, &Options::default());
         cluster.silent = vec![2];
         cluster.begin(1, &[2]);
-        if !is_late {
+        if !is_work_late {
             cluster.settle();
         }
         cluster.crash(1);
@@ -73,7 +73,7 @@ fn a_transaction_that_its_coordinator_forgot_is_not_committed_later() {
         let (transaction, vote) = (first(1), Vote::Yes { redo: Bytes::new() });
         cluster.ask(2, Request::Vote { transaction, vote });
         let outcome = cluster.outcome(2, transaction);
-        assert_ne!(outcome, Some(Outcome::Commit), "late: {is_late}");
+        assert_ne!(outcome, Some(Outcome::Commit), "late: {is_work_late}");
     }
 }
 
@@ -146,13 +146,13 @@ fn a_participant_asks_again_at_the_first_greeting_after_each_outage() {
             cluster.expire(2, Timer::Outcome(first(1)));
             cluster.settle_without(&[1, 3]);
         }
-        for expected_inquiries in [1, 0, 0] {
+        for expected_inquiry_count in [1, 0, 0] {
             let (from, message) = (NodeId(1), Message::Greet {});
             cluster.input(2, Input::Receive { from, message });
-            let sent = cluster.network.drain(..);
+            let sent_messages = cluster.network.drain(..);
             let is_inquiry = |message: &Message| matches!(message, Message::Inquire { .. });
-            let sent = sent.filter(|(_, _, message)| is_inquiry(message));
-            assert_eq!(sent.count(), expected_inquiries);
+            let sent_messages = sent_messages.filter(|(_, _, message)| is_inquiry(message));
+            assert_eq!(sent_messages.count(), expected_inquiry_count);
         }
     }
 }

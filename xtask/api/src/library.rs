@@ -1,6 +1,6 @@
 //! Turns rustdoc's description of one crate into the lines of its listing.
 
-use crate::names::{self, Names, TypePaths};
+use crate::names::{self, StableNames, TypePaths};
 use anyhow::Result;
 use public_api::{Builder, PublicApi, PublicItem};
 use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, StructKind, VariantKind};
@@ -21,7 +21,7 @@ const UNSTABLE_TRAITS: [&str; 4] = [
 const AUTO_TRAITS: [&str; 2] = ["Send", "Sync"];
 
 pub(crate) struct Library {
-    description: Crate,
+    rustdoc_crate: Crate,
     api: PublicApi,
 }
 
@@ -32,7 +32,7 @@ impl Library {
             .include_function_parameter_names(false)
             .sorted(false);
         Ok(Self {
-            description: serde_json::from_slice(&fs::read(path)?)?,
+            rustdoc_crate: serde_json::from_slice(&fs::read(path)?)?,
             api: builder.build()?,
         })
     }
@@ -41,32 +41,32 @@ impl Library {
         let mut types = BTreeMap::<Id, TypePaths>::new();
         for (public_item, item) in self.items().filter(|(_, item)| is_type(item)) {
             let paths = types.entry(item.id).or_default();
-            let summary = self.description.paths.get(&item.id);
+            let summary = self.rustdoc_crate.paths.get(&item.id);
             paths.definition = summary.map(|summary| summary.path.join("::"));
             paths.public.insert(declared_path(public_item));
         }
         types.into_values().collect()
     }
 
-    pub(crate) fn lines(&self, names: &Names) -> BTreeSet<String> {
+    pub(crate) fn lines(&self, stable_names: &StableNames) -> BTreeSet<String> {
         let mut lines = BTreeSet::new();
         for (public_item, item) in self.items() {
-            let line = names.normalize(&public_item.to_string());
+            let line = stable_names.normalize(&public_item.to_string());
             lines.insert(match &item.inner {
                 ItemEnum::Impl(block) if block.is_synthetic => sort_bounds(&line),
                 _ => line,
             });
             let path = declared_path(public_item);
-            let name = names.normalize(&path);
-            if is_type(item) && name != path {
-                lines.insert(format!("pub use {name} as {path}"));
+            let stable_name = stable_names.normalize(&path);
+            if is_type(item) && stable_name != path {
+                lines.insert(format!("pub use {stable_name} as {path}"));
             }
             if let Some(members) = self.mandatory_members(item) {
                 let members = members
                     .iter()
                     .filter_map(|id| self.item(id)?.name.as_deref());
                 let members = Vec::from_iter(BTreeSet::from_iter(members)).join(", ");
-                lines.insert(format!("exhaustive {name} {{{members}}}"));
+                lines.insert(format!("exhaustive {stable_name} {{{members}}}"));
             }
         }
         lines
@@ -89,7 +89,7 @@ impl Library {
     }
 
     fn item(&self, id: &Id) -> Option<&Item> {
-        self.description.index.get(id)
+        self.rustdoc_crate.index.get(id)
     }
 
     fn items(&self) -> impl Iterator<Item = (&PublicItem, &Item)> {
@@ -101,8 +101,8 @@ impl Library {
             ItemEnum::Impl(block) => match &block.trait_ {
                 // The bounds of an inherent block are part of its methods' signatures.
                 None => !block.generics.params.is_empty(),
-                Some(name) if block.is_synthetic => !block.is_negative && AUTO_TRAITS.contains(&name.path.as_str()),
-                Some(name) => !UNSTABLE_TRAITS.contains(&name.path.as_str()),
+                Some(trait_path) if block.is_synthetic => !block.is_negative && AUTO_TRAITS.contains(&trait_path.path.as_str()),
+                Some(trait_path) => !UNSTABLE_TRAITS.contains(&trait_path.path.as_str()),
             },
             // The trait fixes these signatures, and callers cannot tell an override from a default.
             ItemEnum::Function(_) | ItemEnum::AssocConst { .. } => {

@@ -4,12 +4,12 @@ use anyhow::{Result, ensure};
 use std::{collections::BTreeSet, fmt};
 
 const HEADER: &str = "# The public API, written by `.ci/api`.\n";
-const UNRELEASED: &str = "unreleased: ";
+const UNRELEASED_PREFIX: &str = "unreleased: ";
 
 #[derive(Default)]
 pub(crate) struct Listing {
     pub(crate) released: BTreeSet<String>,
-    pub(crate) added: BTreeSet<String>,
+    pub(crate) unreleased_lines: BTreeSet<String>,
 }
 
 impl Listing {
@@ -21,8 +21,8 @@ impl Listing {
         );
         let mut listing = Self::default();
         for line in lines {
-            match line.strip_prefix(UNRELEASED) {
-                Some(item) => listing.added.insert(item.to_owned()),
+            match line.strip_prefix(UNRELEASED_PREFIX) {
+                Some(item) => listing.unreleased_lines.insert(item.to_owned()),
                 None => listing.released.insert(line.to_owned()),
             };
         }
@@ -33,8 +33,8 @@ impl Listing {
 impl fmt::Display for Listing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(HEADER)?;
-        for line in &self.added {
-            writeln!(f, "{UNRELEASED}{line}")?;
+        for line in &self.unreleased_lines {
+            writeln!(f, "{UNRELEASED_PREFIX}{line}")?;
         }
         self.released
             .iter()

@@ -7,7 +7,7 @@ mod names;
 use anyhow::{Context as _, Result, bail, ensure};
 use library::Library;
 use listing::Listing;
-use names::Names;
+use names::StableNames;
 use std::{
     collections::{BTreeMap, BTreeSet},
     env, fs,
@@ -42,35 +42,35 @@ fn main() -> Result<()> {
     let mut listings = read_all(listing_directory, "txt", |path| {
         Listing::parse(&fs::read_to_string(path)?)
     })?;
-    for name in libraries.keys() {
-        listings.entry(name.clone()).or_default();
+    for crate_name in libraries.keys() {
+        listings.entry(crate_name.clone()).or_default();
     }
 
     let types = || libraries.values().flat_map(Library::types);
     let released_lines = listings.values().flat_map(|listing| &listing.released);
-    let names = Names::new(
+    let stable_names = StableNames::new(
         types(),
         &released_lines.flat_map(|line| names::paths(line)).collect(),
     );
     let (mut broken_count, mut unrecorded_count) = (0, 0);
-    for (name, listing) in &mut listings {
+    for (crate_name, listing) in &mut listings {
         // A crate that is gone has lost all its items.
         let current_lines = libraries
-            .get(name)
-            .map(|library| library.lines(&names))
+            .get(crate_name)
+            .map(|library| library.lines(&stable_names))
             .unwrap_or_default();
         for line in listing.released.difference(&current_lines) {
             println!("removed or changed: {line}");
             broken_count += 1;
         }
-        let added = &current_lines - &listing.released;
-        for line in added.symmetric_difference(&listing.added) {
+        let unreleased_lines = &current_lines - &listing.released;
+        for line in unreleased_lines.symmetric_difference(&listing.unreleased_lines) {
             if mode == Mode::Check {
-                println!("differs from {name}.txt: {line}");
+                println!("differs from {crate_name}.txt: {line}");
             }
             unrecorded_count += 1;
         }
-        listing.added = added;
+        listing.unreleased_lines = unreleased_lines;
     }
     ensure!(
         broken_count == 0,
@@ -83,11 +83,11 @@ fn main() -> Result<()> {
 
     if mode == Mode::Release {
         // From now on every path is a released path, so none is preferred.
-        let names = Names::new(types(), &BTreeSet::new());
-        for (name, library) in &libraries {
-            let released = library.lines(&names);
+        let stable_names = StableNames::new(types(), &BTreeSet::new());
+        for (crate_name, library) in &libraries {
+            let released = library.lines(&stable_names);
             listings.insert(
-                name.clone(),
+                crate_name.clone(),
                 Listing {
                     released,
                     ..Listing::default()
@@ -96,9 +96,9 @@ fn main() -> Result<()> {
         }
     }
     if mode != Mode::Check {
-        for (name, listing) in &listings {
+        for (crate_name, listing) in &listings {
             let path = Path::new(listing_directory)
-                .join(name)
+                .join(crate_name)
                 .with_extension("txt");
             fs::write(&path, listing.to_string())
                 .with_context(|| format!("cannot write {}", path.display()))?;
@@ -113,16 +113,17 @@ fn main() -> Result<()> {
 fn read_all<T>(
     directory: &str,
     extension: &str,
-    read: impl Fn(&Path) -> Result<T>,
+    read_file: impl Fn(&Path) -> Result<T>,
 ) -> Result<BTreeMap<String, T>> {
     let mut contents = BTreeMap::new();
     for entry in fs::read_dir(directory).with_context(|| format!("cannot list {directory}"))? {
         let path: PathBuf = entry?.path();
         if path.extension().is_some_and(|actual| actual == extension)
-            && let Some(name) = path.file_stem()
+            && let Some(crate_name) = path.file_stem()
         {
-            let content = read(&path).with_context(|| format!("cannot read {}", path.display()))?;
-            contents.insert(name.to_string_lossy().into_owned(), content);
+            let content =
+                read_file(&path).with_context(|| format!("cannot read {}", path.display()))?;
+            contents.insert(crate_name.to_string_lossy().into_owned(), content);
         }
     }
     Ok(contents)

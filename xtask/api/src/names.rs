@@ -12,27 +12,27 @@ pub(crate) struct TypePaths {
     pub(crate) public: BTreeSet<String>,
 }
 
-pub(crate) struct Names(BTreeMap<String, String>);
+pub(crate) struct StableNames(BTreeMap<String, String>);
 
-impl Names {
+impl StableNames {
     /// Names each type by its shortest released path, or else by its shortest path.
     pub(crate) fn new(
         types: impl Iterator<Item = TypePaths>,
         released_paths: &BTreeSet<&str>,
     ) -> Self {
-        let mut names = BTreeMap::new();
+        let mut stable_name_by_path = BTreeMap::new();
         for TypePaths { definition, public } in types {
             let rank = |path: &&String| (!released_paths.contains(path.as_str()), path.len());
-            if let Some(name) = public.iter().min_by_key(rank) {
-                names.extend(
+            if let Some(stable_name) = public.iter().min_by_key(rank) {
+                stable_name_by_path.extend(
                     public
                         .iter()
                         .chain(&definition)
-                        .map(|path| (path.clone(), name.clone())),
+                        .map(|path| (path.clone(), stable_name.clone())),
                 );
             }
         }
-        Self(names)
+        Self(stable_name_by_path)
     }
 
     /// Replaces every path of a type, or of a member of a type, by its stable form.

@@ -12,7 +12,7 @@ const RELEASED_SOURCE: &str = "
     pub fn print(run: report::Run) {}
 ";
 
-fn passes(mode: &str, source: &str, directory: &Path) -> bool {
+fn listing_tool_passes(mode: &str, source: &str, directory: &Path) -> bool {
     let file = directory.join("sample.rs");
     fs::write(&file, source).unwrap();
     let mut rustdoc = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/rustdoc-json"));
@@ -34,17 +34,21 @@ fn passes(mode: &str, source: &str, directory: &Path) -> bool {
         .success()
 }
 
-fn with_each_change(test_name: &str, changes: &[(&str, &str)], expected: &[(&str, bool)]) {
+fn assert_verdicts_for_each_change(
+    test_name: &str,
+    changes: &[(&str, &str)],
+    expected_verdicts: &[(&str, bool)],
+) {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(test_name);
     for (old, new) in changes {
         assert!(RELEASED_SOURCE.contains(old));
         let _ = fs::remove_dir_all(&directory);
         fs::create_dir_all(&directory).unwrap();
-        assert!(passes("release", RELEASED_SOURCE, &directory));
-        let changed = RELEASED_SOURCE.replace(old, new);
-        for &(mode, should_pass) in expected {
+        assert!(listing_tool_passes("release", RELEASED_SOURCE, &directory));
+        let changed_source = RELEASED_SOURCE.replace(old, new);
+        for &(mode, should_pass) in expected_verdicts {
             assert_eq!(
-                passes(mode, &changed, &directory),
+                listing_tool_passes(mode, &changed_source, &directory),
                 should_pass,
                 "{mode}: {new}"
             );
@@ -63,7 +67,7 @@ fn a_break_fails_and_cannot_be_recorded() {
         ("#[derive(Clone)]", ""),
         ("u16", "std::rc::Rc<u16>"),
     ];
-    with_each_change("break", &changes, &[("check", false), ("update", false)]);
+    assert_verdicts_for_each_change("break", &changes, &[("check", false), ("update", false)]);
 }
 
 #[test]
@@ -80,7 +84,7 @@ fn an_addition_passes_once_it_is_recorded() {
         ("release", true),
         ("check", true),
     ];
-    with_each_change("addition", &changes, &steps);
+    assert_verdicts_for_each_change("addition", &changes, &steps);
 }
 
 #[test]
@@ -90,5 +94,5 @@ fn moves_deprecations_and_parameter_names_change_nothing() {
         ("count", "clients"),
         ("pub fn print", "#[deprecated] pub fn print"),
     ];
-    with_each_change("neutral", &changes, &[("check", true)]);
+    assert_verdicts_for_each_change("neutral", &changes, &[("check", true)]);
 }

@@ -2,9 +2,9 @@
 
 use crate::{
     hunt::{self, Seed},
-    live::{Live, Run},
+    live::{LiveRun, Run},
     planted,
-    shown::Shown,
+    shown::PlaygroundAlgorithm,
 };
 use consensus_core::{Invariants, Wire};
 use serde::Serialize;
@@ -55,7 +55,7 @@ struct Property {
     source: &'static str,
 }
 
-fn describe_algorithm<A: Shown>() -> Result<AlgorithmInfo, String> {
+fn describe_algorithm<A: PlaygroundAlgorithm>() -> Result<AlgorithmInfo, String> {
     let bugs = A::bugs().into_iter().filter_map(|name| {
         let (text, source) = planted::bug(A::NAME, &name)?;
         Some(Bug { name, text, source })
@@ -73,11 +73,11 @@ fn describe_algorithm<A: Shown>() -> Result<AlgorithmInfo, String> {
     })
 }
 
-fn open<A: Shown>(script: &str) -> Result<Box<dyn Run>, String> {
-    Ok(Box::new(Live::<A>::new(script)))
+fn open<A: PlaygroundAlgorithm>(script: &str) -> Result<Box<dyn Run>, String> {
+    Ok(Box::new(LiveRun::<A>::new(script)))
 }
 
-fn json(value: &impl Serialize) -> Result<String, String> {
+fn to_json(value: &impl Serialize) -> Result<String, String> {
     serde_json::to_string(value).map_err(|error| error.to_string())
 }
 
@@ -109,48 +109,48 @@ fn execute(command: &str) -> Result<String, String> {
             let descriptions = ALGORITHMS
                 .iter()
                 .map(|name| for_algorithm!(*name, describe_algorithm()));
-            json(&descriptions.collect::<Result<Vec<_>, _>>()?)
+            to_json(&descriptions.collect::<Result<Vec<_>, _>>()?)
         }
         ["open", run, algorithm] => {
             let live = for_algorithm!(*algorithm, open(body))?;
             RUNS.with_borrow_mut(|runs| runs.insert((*run).to_owned(), live));
-            json(&with_run(run, |run| run.take_updates())?)
+            to_json(&with_run(run, |run| run.take_updates())?)
         }
-        ["play", run] => json(&with_run(run, |run| {
+        ["play", run] => to_json(&with_run(run, |run| {
             body.lines().for_each(|line| run.play(line));
             run.take_updates()
         })?),
         ["pass", run, millis] => {
             let duration = parse_millis(millis)?;
-            json(&with_run(run, |run| {
+            to_json(&with_run(run, |run| {
                 run.pass(duration);
                 run.take_updates()
             })?)
         }
-        ["script", run] => json(&with_run(run, |run| run.script())?),
+        ["script", run] => to_json(&with_run(run, |run| run.script())?),
         ["until", run, millis] => {
             let time = parse_millis(millis)?;
-            json(&with_run(run, |run| run.until(time))?)
+            to_json(&with_run(run, |run| run.until(time))?)
         }
-        ["transcript", run] => json(&with_run(run, |run| run.transcript())?),
+        ["transcript", run] => to_json(&with_run(run, |run| run.transcript())?),
         ["hunt", algorithm, words @ ..] => {
-            let seed = Seed::read(words)?;
-            json(&for_algorithm!(*algorithm, hunt(&seed))?)
+            let seed = Seed::parse(words)?;
+            to_json(&for_algorithm!(*algorithm, hunt(&seed))?)
         }
         ["seed", algorithm, words @ ..] => {
-            let seed = Seed::read(words)?;
-            json(&for_algorithm!(*algorithm, replay_seed(&seed))?)
+            let seed = Seed::parse(words)?;
+            to_json(&for_algorithm!(*algorithm, replay_seed(&seed))?)
         }
         _ => Err(format!("`{head}` is not a command")),
     }
 }
 
-fn hunt<A: Shown>(seed: &Seed) -> Result<hunt::SearchResult, String> {
+fn hunt<A: PlaygroundAlgorithm>(seed: &Seed) -> Result<hunt::SearchResult, String> {
     hunt::hunt::<A>(seed)
 }
 
-fn replay_seed<A: Shown>(seed: &Seed) -> Result<hunt::SeedReplay, String> {
-    hunt::show::<A>(seed)
+fn replay_seed<A: PlaygroundAlgorithm>(seed: &Seed) -> Result<hunt::SeedReplay, String> {
+    hunt::replay_seed::<A>(seed)
 }
 
 /// Executes a command and returns JSON; `{"error": "…"}` on failure.
@@ -158,6 +158,6 @@ fn replay_seed<A: Shown>(seed: &Seed) -> Result<hunt::SeedReplay, String> {
 pub fn answer(command: &str) -> String {
     execute(command).unwrap_or_else(|error| {
         let error = BTreeMap::from([("error", error)]);
-        json(&error).unwrap_or_default()
+        to_json(&error).unwrap_or_default()
     })
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     live::{Change, ViewRecorder, watcher},
-    shown::Shown,
+    shown::PlaygroundAlgorithm,
     view::{Event, millis},
 };
 use consensus_core::{
@@ -25,7 +25,7 @@ pub(crate) struct Seed {
 
 impl Seed {
     /// Reads `seed=7 nodes=3 operations=20 faults=kill,cut planted=VoteBeforeDisk`.
-    pub(crate) fn read(words: &[&str]) -> Result<Self, String> {
+    pub(crate) fn parse(words: &[&str]) -> Result<Self, String> {
         let mut seed = Self {
             number: 1,
             settings: Settings::default(),
@@ -33,15 +33,15 @@ impl Seed {
         };
         for word in words {
             let (name, value) = word.split_once('=').unwrap_or((word, ""));
-            let number = || {
+            let parse_number = || {
                 value
                     .parse()
                     .map_err(|_| format!("`{value}` is not a number"))
             };
             match name {
-                "seed" => seed.number = number()?,
-                "nodes" => seed.settings.nodes = Some(number()? as usize),
-                "operations" => seed.settings.operations = number()?,
+                "seed" => seed.number = parse_number()?,
+                "nodes" => seed.settings.nodes = Some(parse_number()? as usize),
+                "operations" => seed.settings.operations = parse_number()?,
                 "faults" if value == "none" => seed.settings.faults = Vec::new(),
                 "faults" => {
                     let kinds = FaultKind::list(value).map_err(|error| error.to_string())?;
@@ -54,7 +54,7 @@ impl Seed {
         Ok(seed)
     }
 
-    fn words(&self) -> String {
+    fn to_arguments(&self) -> String {
         let defaults = Settings::default();
         let mut args = format!("seed={}", self.number);
         if let Some(nodes) = self.settings.nodes {
@@ -78,15 +78,18 @@ impl Seed {
         args
     }
 
-    fn run<A: Shown>(&self, node_views: Option<&Rc<RefCell<ViewRecorder>>>) -> Outcome {
-        let plant = |options: &mut A::Options| {
+    fn run<A: PlaygroundAlgorithm>(
+        &self,
+        view_recorder: Option<&Rc<RefCell<ViewRecorder>>>,
+    ) -> Outcome {
+        let plant_bug = |options: &mut A::Options| {
             if let Some(bug) = &self.bug {
                 // The name has already been validated.
                 let _ = A::plant(options, bug);
             }
         };
-        let mut options = RunOptions::<A>::new(&self.settings).with_adjustment(plant);
-        if let Some(mut watch) = node_views.map(watcher::<A>) {
+        let mut options = RunOptions::<A>::new(&self.settings).with_adjustment(plant_bug);
+        if let Some(mut watch) = view_recorder.map(watcher::<A>) {
             options = options.with_watch(move |_, world, node| watch(world, node));
         }
         simulate(self.number, options).outcome
@@ -107,7 +110,7 @@ pub(crate) struct SearchResult {
 }
 
 /// Runs one seed. If it breaks a property, it is minimised.
-pub(crate) fn hunt<A: Shown>(seed: &Seed) -> Result<SearchResult, String> {
+pub(crate) fn hunt<A: PlaygroundAlgorithm>(seed: &Seed) -> Result<SearchResult, String> {
     if let Some(bug) = &seed.bug {
         A::plant(&mut A::Options::default(), bug)?;
     }
@@ -140,7 +143,7 @@ pub(crate) fn hunt<A: Shown>(seed: &Seed) -> Result<SearchResult, String> {
         ..seed.clone()
     };
     Ok(SearchResult {
-        found: Some(minimal_seed.words()),
+        found: Some(minimal_seed.to_arguments()),
         seed: Some(seed.number),
         property: violation.property.to_owned(),
         detail: violation.detail,
@@ -167,11 +170,11 @@ pub(crate) struct SeedReplay {
 }
 
 /// Runs a seed and shows it.
-pub(crate) fn show<A: Shown>(seed: &Seed) -> Result<SeedReplay, String> {
+pub(crate) fn replay_seed<A: PlaygroundAlgorithm>(seed: &Seed) -> Result<SeedReplay, String> {
     if let Some(bug) = &seed.bug {
         A::plant(&mut A::Options::default(), bug)?;
     }
-    let node_views = Rc::default();
+    let view_recorder = Rc::default();
     let traced_seed = Seed {
         settings: Settings {
             trace: true,
@@ -179,18 +182,21 @@ pub(crate) fn show<A: Shown>(seed: &Seed) -> Result<SeedReplay, String> {
         },
         ..seed.clone()
     };
-    let outcome = traced_seed.run::<A>(Some(&node_views));
-    let skipped = outcome.trace.len().saturating_sub(EVENTS_MAX);
+    let outcome = traced_seed.run::<A>(Some(&view_recorder));
+    let skipped_event_count = outcome.trace.len().saturating_sub(EVENTS_MAX);
     let is_expected = outcome.expected.is_some();
     let violation = outcome.violation.or(outcome.expected);
-    let now = outcome.trace.last().map_or(0, |event| event.at.as_nanos());
+    let now_nanos = outcome.trace.last().map_or(0, |event| event.at.as_nanos());
     Ok(SeedReplay {
-        now: millis(now),
+        now: millis(now_nanos),
         nodes: outcome.nodes as u16,
-        skipped,
-        events: outcome.trace[skipped..].iter().map(Event::of).collect(),
-        changes: std::mem::take(&mut node_views.borrow_mut().changes),
-        words: seed.words(),
+        skipped: skipped_event_count,
+        events: outcome.trace[skipped_event_count..]
+            .iter()
+            .map(Event::of)
+            .collect(),
+        changes: std::mem::take(&mut view_recorder.borrow_mut().changes),
+        words: seed.to_arguments(),
         drawn: outcome.drawn,
         operations: outcome.operations,
         property: violation.as_ref().map(|v| v.property.to_owned()),

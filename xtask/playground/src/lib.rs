@@ -44,9 +44,9 @@ pub extern "C" fn ask() -> usize {
     });
     let command_bytes = COMMAND_BUFFER.take();
     let response = command::answer(&String::from_utf8_lossy(&command_bytes));
-    let length = response.len();
+    let response_len = response.len();
     RESPONSE_BUFFER.set(response.into_bytes());
-    length
+    response_len
 }
 
 /// Returns the address of the response.

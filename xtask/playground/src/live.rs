@@ -2,7 +2,7 @@
 
 use crate::{
     compat,
-    shown::{ReportedState, Shown},
+    shown::{PlaygroundAlgorithm, ReportedState},
     view::{Cell, Event, View, millis},
 };
 use consensus_core::{
@@ -27,21 +27,21 @@ pub(crate) struct Change {
 /// Views of the nodes, recorded as they change.
 #[derive(Debug, Default)]
 pub(crate) struct ViewRecorder {
-    last: Vec<View>,
-    reported: Vec<ReportedState>,
+    last_views: Vec<View>,
+    reported_states: Vec<ReportedState>,
     /// Events that have been processed.
-    events_processed: usize,
+    processed_event_count: usize,
     pub(crate) changes: Vec<Change>,
 }
 
 impl ViewRecorder {
     fn record_event(&mut self, event: &TraceEvent) {
         let node_index = usize::from(event.node.0);
-        if self.reported.len() <= node_index {
-            self.reported
+        if self.reported_states.len() <= node_index {
+            self.reported_states
                 .resize(node_index + 1, ReportedState::default());
         }
-        let reported_state = &mut self.reported[node_index];
+        let reported_state = &mut self.reported_states[node_index];
         match &event.what {
             What::Told(text) => {
                 reported_state.chosen.extend(compat::chosen_instance(text));
@@ -56,34 +56,35 @@ impl ViewRecorder {
 
     /// The disk contents of a node that is down. The disk does not record which entries are
     /// decided, so they keep the state that the node last knew.
-    fn disk_cells<A: Shown>(&self, world: &World<A>, node: NodeId) -> Vec<Cell> {
-        let previous_cells = self.last.get(usize::from(node.0));
+    fn disk_cells<A: PlaygroundAlgorithm>(&self, world: &World<A>, node: NodeId) -> Vec<Cell> {
+        let previous_cells = self.last_views.get(usize::from(node.0));
         let previous_cells = previous_cells.map_or(&[][..], |view| &view.cells);
         let mut cells = A::cells(world, node, &ReportedState::default(), Index(0));
         for cell in &mut cells {
-            let is_match =
-                |previous: &&Cell| (&previous.at, &previous.text) == (&cell.at, &cell.text);
-            if let Some(previous) = previous_cells.iter().find(is_match) {
-                cell.state = previous.state;
+            let is_match = |previous_cell: &&Cell| {
+                (&previous_cell.at, &previous_cell.text) == (&cell.at, &cell.text)
+            };
+            if let Some(previous_cell) = previous_cells.iter().find(is_match) {
+                cell.state = previous_cell.state;
             }
         }
         cells
     }
 
-    fn record_view<A: Shown>(&mut self, world: &World<A>, node: NodeId) {
+    fn record_view<A: PlaygroundAlgorithm>(&mut self, world: &World<A>, node: NodeId) {
         let trace = world.trace();
-        for event in trace.get(self.events_processed..).unwrap_or_default() {
+        for event in trace.get(self.processed_event_count..).unwrap_or_default() {
             self.record_event(event);
         }
-        self.events_processed = trace.len();
+        self.processed_event_count = trace.len();
         let node_index = usize::from(node.0);
-        if self.reported.len() <= node_index {
-            self.reported
+        if self.reported_states.len() <= node_index {
+            self.reported_states
                 .resize(node_index + 1, ReportedState::default());
         }
         let protocol = world.protocol(node);
         let mut view = match protocol {
-            Some(protocol) => protocol.node_view(world, node, &self.reported[node_index]),
+            Some(protocol) => protocol.node_view(world, node, &self.reported_states[node_index]),
             None => View {
                 cells: self.disk_cells::<A>(world, node),
                 role: "down",
@@ -92,11 +93,11 @@ impl ViewRecorder {
         };
         view.up = protocol.is_some();
         view.paused = view.up && !world.is_running(node);
-        if self.last.len() <= node_index {
-            self.last.resize(node_index + 1, View::default());
+        if self.last_views.len() <= node_index {
+            self.last_views.resize(node_index + 1, View::default());
         }
-        if self.last[node_index] != view {
-            self.last[node_index] = view.clone();
+        if self.last_views[node_index] != view {
+            self.last_views[node_index] = view.clone();
             self.changes.push(Change {
                 events: trace.len(),
                 node: node.0,
@@ -121,9 +122,9 @@ fn pass_duration(line: &str) -> Option<Duration> {
 }
 
 /// A callback that records changes.
-pub(crate) fn watcher<A: Shown>(node_views: &Rc<RefCell<ViewRecorder>>) -> Watch<A> {
-    let node_views = Rc::clone(node_views);
-    Box::new(move |world, node| node_views.borrow_mut().record_view(world, node))
+pub(crate) fn watcher<A: PlaygroundAlgorithm>(recorder: &Rc<RefCell<ViewRecorder>>) -> Watch<A> {
+    let recorder = Rc::clone(recorder);
+    Box::new(move |world, node| recorder.borrow_mut().record_view(world, node))
 }
 
 /// The updates since the page's last request.
@@ -181,34 +182,34 @@ pub(crate) trait Run {
 /// One line that was played.
 struct Line {
     text: String,
-    started_at: u64,
-    events: usize,
+    started_at_nanos: u64,
+    first_event_index: usize,
 }
 
 /// A run of one algorithm.
-pub(crate) struct Live<A: Shown> {
+pub(crate) struct LiveRun<A: PlaygroundAlgorithm> {
     session: Session<'static, A, A::Words>,
     recorder: Rc<RefCell<ViewRecorder>>,
     lines: Vec<Line>,
     /// The time elapsed so far in the last line, if that line advances time.
     elapsed_in_line: Option<Duration>,
     /// Events that the page has received.
-    events_sent: usize,
+    sent_event_count: usize,
     failure: Option<Failure>,
 }
 
-impl<A: Shown> Live<A> {
+impl<A: PlaygroundAlgorithm> LiveRun<A> {
     /// Plays `script` to its end, or to its first failure.
     pub(crate) fn new(script: &str) -> Self {
         let mut session = Session::new(&A::set);
-        let node_views = Rc::default();
-        session.watch(watcher(&node_views));
+        let recorder = Rc::default();
+        session.watch(watcher(&recorder));
         let mut live = Self {
             session,
-            recorder: node_views,
+            recorder,
             lines: Vec::new(),
             elapsed_in_line: None,
-            events_sent: 0,
+            sent_event_count: 0,
             failure: None,
         };
         for line in consensus_core::sim::scenario::script(script).lines() {
@@ -240,13 +241,13 @@ impl<A: Shown> Live<A> {
     fn begin_line(&mut self, text: String) {
         self.lines.push(Line {
             text,
-            started_at: self.now(),
-            events: self.session.trace().len(),
+            started_at_nanos: self.now(),
+            first_event_index: self.session.trace().len(),
         });
     }
 }
 
-impl<A: Shown> Run for Live<A> {
+impl<A: PlaygroundAlgorithm> Run for LiveRun<A> {
     fn play(&mut self, line: &str) {
         if self.failure.is_some() {
             return;
@@ -275,14 +276,19 @@ impl<A: Shown> Run for Live<A> {
 
     fn take_updates(&mut self) -> RunUpdates {
         let trace = self.session.trace();
-        let events = trace[self.events_sent..].iter().map(Event::of).collect();
-        let since = std::mem::replace(&mut self.events_sent, trace.len());
+        let events = trace[self.sent_event_count..]
+            .iter()
+            .map(Event::of)
+            .collect();
+        let since = std::mem::replace(&mut self.sent_event_count, trace.len());
         let node_count = self
             .session
             .world()
             .map_or(0, |world| world.members().count() as u16);
-        let pairs = (1..=node_count).flat_map(|a| (1..=node_count).map(move |b| (a, b)));
-        let is_cut = |(a, b): &(u16, u16)| a != b && !self.session.is_open(NodeId(*a), NodeId(*b));
+        let pairs = (1..=node_count).flat_map(|from| (1..=node_count).map(move |to| (from, to)));
+        let is_cut = |(from, to): &(u16, u16)| {
+            from != to && !self.session.is_open(NodeId(*from), NodeId(*to))
+        };
         let arrivals = self.session.arrivals().into_iter();
         let lines = self.lines.iter();
         RunUpdates {
@@ -300,7 +306,13 @@ impl<A: Shown> Run for Live<A> {
                 .idle()
                 .map(|idle| millis(idle.as_nanos() as u64)),
             lines: lines
-                .map(|line| (line.text.clone(), millis(line.started_at), line.events))
+                .map(|line| {
+                    (
+                        line.text.clone(),
+                        millis(line.started_at_nanos),
+                        line.first_event_index,
+                    )
+                })
                 .collect(),
             failure: self.failure.clone(),
         }
@@ -309,15 +321,15 @@ impl<A: Shown> Run for Live<A> {
     fn script(&self) -> String {
         let mut lines: Vec<String> = self.lines.iter().map(|line| line.text.clone()).collect();
         // Violating a property that the algorithm does not guarantee here is the expected end, not a failure.
-        if let (Some(last), Some(failure)) = (lines.last_mut(), &self.failure)
+        if let (Some(last_line), Some(failure)) = (lines.last_mut(), &self.failure)
             && let (true, Some(property)) = (failure.expected, failure.property)
         {
-            *last = format!("breaks {property} by {last}");
+            *last_line = format!("breaks {property} by {last_line}");
         }
-        let algorithm = format!("algorithm {}", A::NAME);
+        let algorithm_line = format!("algorithm {}", A::NAME);
         if !lines.iter().any(|line| line.starts_with("algorithm ")) {
-            let first = lines.iter().position(|line| !line.starts_with('#'));
-            lines.insert(first.unwrap_or(lines.len()), algorithm);
+            let first_step_index = lines.iter().position(|line| !line.starts_with('#'));
+            lines.insert(first_step_index.unwrap_or(lines.len()), algorithm_line);
         }
         let last_step = lines
             .iter()
@@ -338,14 +350,14 @@ impl<A: Shown> Run for Live<A> {
         let time = time.as_nanos() as u64;
         let mut lines = Vec::new();
         for (index, line) in self.lines.iter().enumerate() {
-            if line.started_at > time {
+            if line.started_at_nanos > time {
                 break;
             }
             let has_failed = self.failure.is_some() && index + 1 == self.lines.len();
-            let remaining = Duration::from_nanos(time - line.started_at);
+            let remaining_time = Duration::from_nanos(time - line.started_at_nanos);
             match time_passed_by(&line.text) {
-                Some(duration) if duration > remaining => {
-                    lines.push(format!("pass {remaining:?}"));
+                Some(duration) if duration > remaining_time => {
+                    lines.push(format!("pass {remaining_time:?}"));
                     break;
                 }
                 // The step that broke a property is not repeated: nothing can follow it.

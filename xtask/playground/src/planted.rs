@@ -1,8 +1,8 @@
 //! Descriptions of planted bugs and of the properties that they break.
 
 /// A bug's description, and the source that forbids it. `None` if it has no description yet.
-pub(crate) fn bug(algorithm: &str, name: &str) -> Option<(&'static str, &'static str)> {
-    Some(match (algorithm, name) {
+pub(crate) fn bug(algorithm: &str, bug_name: &str) -> Option<(&'static str, &'static str)> {
+    Some(match (algorithm, bug_name) {
         ("raft", "VoteBeforeDisk") => ("Votes before the vote is durable", "Ongaro 2014, §3.8"),
         ("raft", "TermAndVoteApart") => (
             "Writes the vote and its term as two records",
@@ -114,8 +114,8 @@ pub(crate) fn bug(algorithm: &str, name: &str) -> Option<(&'static str, &'static
 }
 
 /// Definition of a property, and its source.
-pub(crate) fn property(algorithm: &str, name: &str) -> (&'static str, &'static str) {
-    match (algorithm, name) {
+pub(crate) fn property(algorithm: &str, property_name: &str) -> (&'static str, &'static str) {
+    match (algorithm, property_name) {
         (_, "panic") => ("An assertion of the algorithm holds", ""),
         (_, "linearizability" | "linearizable") => (
             "Clients see one copy of the data",

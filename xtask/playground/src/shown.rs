@@ -22,7 +22,7 @@ pub(crate) struct ReportedState {
 }
 
 /// An algorithm that the page can run.
-pub(crate) trait Shown: Algorithm<Options: 'static> + 'static {
+pub(crate) trait PlaygroundAlgorithm: Algorithm<Options: 'static> + 'static {
     /// The scenario words of its contract.
     type Words: Words<Self>;
 
@@ -36,16 +36,16 @@ pub(crate) trait Shown: Algorithm<Options: 'static> + 'static {
     fn plant(options: &mut Self::Options, bug: &str) -> Result<(), String>;
 
     /// The contents of a node's disk: its transactions, or its log, in which entries up to
-    /// `decided` are decided.
+    /// `decided_index` are decided.
     fn cells(
         world: &World<Self>,
         node: NodeId,
-        reported: &ReportedState,
-        decided: Index,
+        reported_state: &ReportedState,
+        decided_index: Index,
     ) -> Vec<Cell>;
 
     /// The view of a node that is up.
-    fn node_view(&self, world: &World<Self>, node: NodeId, reported: &ReportedState) -> View;
+    fn node_view(&self, world: &World<Self>, node: NodeId, reported_state: &ReportedState) -> View;
 }
 
 macro_rules! bugs {
@@ -55,8 +55,8 @@ macro_rules! bugs {
         }
 
         fn plant(options: &mut Self::Options, name: &str) -> Result<(), String> {
-            let known = <$fault>::ALL.iter().copied();
-            let bug = known.clone().find(|bug| format!("{bug:?}") == name);
+            let known_bugs = <$fault>::ALL.iter().copied();
+            let bug = known_bugs.clone().find(|bug| format!("{bug:?}") == name);
             options.fault = Some(bug.ok_or_else(|| {
                 format!(
                     "`{name}` is not a planted bug; choose from {}",
@@ -68,7 +68,7 @@ macro_rules! bugs {
 
         fn set(options: &mut Self::Options, name: &str, value: &str) -> Result<(), String> {
             match name {
-                "planted" => <Self as Shown>::plant(options, value),
+                "planted" => <Self as PlaygroundAlgorithm>::plant(options, value),
                 _ => options.set(name, value),
             }
         }
@@ -80,13 +80,13 @@ const CELLS_MAX: usize = 48;
 
 /// A log, rebuilt from its records.
 #[derive(Default)]
-struct Log(BTreeMap<Index, Cell>);
+struct LogCells(BTreeMap<Index, Cell>);
 
-impl Log {
-    fn put(&mut self, run: &Run, epoch: &str, durable: bool) {
-        for (offset, payload) in run.iter().enumerate() {
-            let index = Index(run.first().0 + offset as u64);
-            let text = match run.kind() {
+impl LogCells {
+    fn put(&mut self, entries: &Run, epoch: &str, durable: bool) {
+        for (offset, payload) in entries.iter().enumerate() {
+            let index = Index(entries.first().0 + offset as u64);
+            let text = match entries.kind() {
                 EntryKind::Command => payload.escape_ascii().to_string(),
                 EntryKind::Noop => "no-op".to_owned(),
                 EntryKind::Membership => "members".to_owned(),
@@ -102,23 +102,28 @@ impl Log {
         }
     }
 
-    fn finish(mut self, decided: Index) -> Vec<Cell> {
+    fn finish(mut self, decided_index: Index) -> Vec<Cell> {
         for (index, cell) in &mut self.0 {
-            if *index <= decided {
+            if *index <= decided_index {
                 cell.state = "good";
             }
         }
-        let skipped = self.0.len().saturating_sub(CELLS_MAX);
-        self.0.into_values().skip(skipped).collect()
+        let skipped_count = self.0.len().saturating_sub(CELLS_MAX);
+        self.0.into_values().skip(skipped_count).collect()
     }
 }
 
-impl Shown for raft::Raft {
+impl PlaygroundAlgorithm for raft::Raft {
     type Words = LogWords;
     bugs!(raft::PlantedBug);
 
-    fn cells(world: &World<Self>, node: NodeId, _: &ReportedState, decided: Index) -> Vec<Cell> {
-        let mut log = Log::default();
+    fn cells(
+        world: &World<Self>,
+        node: NodeId,
+        _: &ReportedState,
+        decided_index: Index,
+    ) -> Vec<Cell> {
+        let mut log = LogCells::default();
         for (_, record, durable) in world.records(node) {
             match record {
                 raft::Record::Append { run } => {
@@ -131,10 +136,10 @@ impl Shown for raft::Raft {
                 _ => {}
             }
         }
-        log.finish(decided)
+        log.finish(decided_index)
     }
 
-    fn node_view(&self, world: &World<Self>, node: NodeId, reported: &ReportedState) -> View {
+    fn node_view(&self, world: &World<Self>, node: NodeId, reported_state: &ReportedState) -> View {
         use consensus_core::Protocol as _;
         let status = self.status();
         View {
@@ -146,18 +151,23 @@ impl Shown for raft::Raft {
             },
             leads: status.role == raft::Role::Leader,
             epoch: format!("term {}", status.term),
-            cells: Self::cells(world, node, reported, status.commit),
+            cells: Self::cells(world, node, reported_state, status.commit),
             ..View::default()
         }
     }
 }
 
-impl Shown for multipaxos::MultiPaxos {
+impl PlaygroundAlgorithm for multipaxos::MultiPaxos {
     type Words = LogWords;
     bugs!(multipaxos::PlantedBug);
 
-    fn cells(world: &World<Self>, node: NodeId, _: &ReportedState, decided: Index) -> Vec<Cell> {
-        let mut log = Log::default();
+    fn cells(
+        world: &World<Self>,
+        node: NodeId,
+        _: &ReportedState,
+        decided_index: Index,
+    ) -> Vec<Cell> {
+        let mut log = LogCells::default();
         for (_, record, durable) in world.records(node) {
             match record {
                 multipaxos::Record::Accepted { ballot, run }
@@ -173,10 +183,10 @@ impl Shown for multipaxos::MultiPaxos {
                 _ => {}
             }
         }
-        log.finish(decided)
+        log.finish(decided_index)
     }
 
-    fn node_view(&self, world: &World<Self>, node: NodeId, reported: &ReportedState) -> View {
+    fn node_view(&self, world: &World<Self>, node: NodeId, reported_state: &ReportedState) -> View {
         use consensus_core::Protocol as _;
         let status = self.status();
         View {
@@ -187,17 +197,22 @@ impl Shown for multipaxos::MultiPaxos {
             },
             leads: status.role == multipaxos::Role::Leader,
             epoch: format!("ballot {}", status.promised),
-            cells: Self::cells(world, node, reported, status.chosen),
+            cells: Self::cells(world, node, reported_state, status.chosen),
             ..View::default()
         }
     }
 }
 
-impl Shown for paxos::Paxos {
+impl PlaygroundAlgorithm for paxos::Paxos {
     type Words = RegisterWords;
     bugs!(paxos::PlantedBug);
 
-    fn cells(world: &World<Self>, node: NodeId, reported: &ReportedState, _: Index) -> Vec<Cell> {
+    fn cells(
+        world: &World<Self>,
+        node: NodeId,
+        reported_state: &ReportedState,
+        _: Index,
+    ) -> Vec<Cell> {
         let mut instances: BTreeMap<String, Cell> = BTreeMap::new();
         for (_, record, durable) in world.records(node) {
             let (instance, ballot, value) = match record {
@@ -210,7 +225,7 @@ impl Shown for paxos::Paxos {
             };
             let label = instance.to_string();
             let cell = instances.entry(label.clone()).or_default();
-            cell.state = match reported.chosen.contains(&label) {
+            cell.state = match reported_state.chosen.contains(&label) {
                 true => "good",
                 false => "open",
             };
@@ -223,11 +238,11 @@ impl Shown for paxos::Paxos {
         instances.into_values().collect()
     }
 
-    fn node_view(&self, world: &World<Self>, node: NodeId, reported: &ReportedState) -> View {
+    fn node_view(&self, world: &World<Self>, node: NodeId, reported_state: &ReportedState) -> View {
         use consensus_core::Protocol as _;
         let is_proposing = self.status().proposals > 0;
         let records = world.records(node);
-        let promised = records.map(|(_, record, _)| match record {
+        let promised_ballots = records.map(|(_, record, _)| match record {
             paxos::Record::Promised { ballot, .. } | paxos::Record::Accepted { ballot, .. } => {
                 *ballot
             }
@@ -235,10 +250,10 @@ impl Shown for paxos::Paxos {
         View {
             role: if is_proposing { "proposer" } else { "acceptor" },
             leads: is_proposing,
-            epoch: promised
+            epoch: promised_ballots
                 .max()
                 .map_or(String::new(), |ballot| format!("promised {ballot}")),
-            cells: Self::cells(world, node, reported, Index(0)),
+            cells: Self::cells(world, node, reported_state, Index(0)),
             ..View::default()
         }
     }
@@ -272,9 +287,9 @@ impl TransactionCells {
         self.put(transaction, text, state, durable);
     }
 
-    fn finish(mut self, reported: &ReportedState) -> Vec<Cell> {
+    fn finish(mut self, reported_state: &ReportedState) -> Vec<Cell> {
         for (transaction, cell) in &mut self.0 {
-            if cell.state == "open" && reported.blocked.contains(&transaction.to_string()) {
+            if cell.state == "open" && reported_state.blocked.contains(&transaction.to_string()) {
                 cell.text = "blocked".to_owned();
                 cell.state = "bad";
             }
@@ -297,11 +312,16 @@ fn in_doubt_label(count: usize) -> String {
     }
 }
 
-impl Shown for twophase::TwoPhase {
+impl PlaygroundAlgorithm for twophase::TwoPhase {
     type Words = CommitWords;
     bugs!(twophase::PlantedBug);
 
-    fn cells(world: &World<Self>, node: NodeId, reported: &ReportedState, _: Index) -> Vec<Cell> {
+    fn cells(
+        world: &World<Self>,
+        node: NodeId,
+        reported_state: &ReportedState,
+        _: Index,
+    ) -> Vec<Cell> {
         use twophase::Record;
         let mut cells = TransactionCells::default();
         for (_, record, durable) in world.records(node) {
@@ -328,27 +348,32 @@ impl Shown for twophase::TwoPhase {
                 _ => {}
             }
         }
-        cells.finish(reported)
+        cells.finish(reported_state)
     }
 
-    fn node_view(&self, world: &World<Self>, node: NodeId, reported: &ReportedState) -> View {
+    fn node_view(&self, world: &World<Self>, node: NodeId, reported_state: &ReportedState) -> View {
         use consensus_core::Protocol as _;
         let is_leader = self.leader() == Some(node);
         View {
             role: role(is_leader),
             leads: is_leader,
             epoch: in_doubt_label(self.status().in_doubt.len()),
-            cells: Self::cells(world, node, reported, Index(0)),
+            cells: Self::cells(world, node, reported_state, Index(0)),
             ..View::default()
         }
     }
 }
 
-impl Shown for threephase::ThreePhase {
+impl PlaygroundAlgorithm for threephase::ThreePhase {
     type Words = CommitWords;
     bugs!(threephase::PlantedBug);
 
-    fn cells(world: &World<Self>, node: NodeId, reported: &ReportedState, _: Index) -> Vec<Cell> {
+    fn cells(
+        world: &World<Self>,
+        node: NodeId,
+        reported_state: &ReportedState,
+        _: Index,
+    ) -> Vec<Cell> {
         use threephase::Record;
         let mut cells = TransactionCells::default();
         for (_, record, durable) in world.records(node) {
@@ -383,17 +408,17 @@ impl Shown for threephase::ThreePhase {
                 _ => {}
             }
         }
-        cells.finish(reported)
+        cells.finish(reported_state)
     }
 
-    fn node_view(&self, world: &World<Self>, node: NodeId, reported: &ReportedState) -> View {
+    fn node_view(&self, world: &World<Self>, node: NodeId, reported_state: &ReportedState) -> View {
         use consensus_core::Protocol as _;
         let is_leader = self.leader() == Some(node);
         View {
             role: role(is_leader),
             leads: is_leader,
             epoch: in_doubt_label(self.status().in_doubt.len()),
-            cells: Self::cells(world, node, reported, Index(0)),
+            cells: Self::cells(world, node, reported_state, Index(0)),
             ..View::default()
         }
     }

@@ -65,7 +65,7 @@ pub(crate) fn millis(nanos: u64) -> f64 {
 
 impl Event {
     pub(crate) fn of(event: &TraceEvent) -> Self {
-        let mut view = Self {
+        let mut page_event = Self {
             at: millis(event.at.as_nanos()),
             node: event.node.0,
             what: "",
@@ -77,8 +77,8 @@ impl Event {
             flag: false,
         };
         let mut describe = |label, text: &str| {
-            view.what = label;
-            view.text = plain(text);
+            page_event.what = label;
+            page_event.text = plain(text);
         };
         match &event.what {
             What::Note(text) => describe("note", text),
@@ -88,7 +88,7 @@ impl Event {
             What::Fault(text) => describe("fault", text),
             What::Received { id, from, text } => {
                 describe("received", text);
-                (view.id, view.peer) = (Some(*id), Some(from.0));
+                (page_event.id, page_event.peer) = (Some(*id), Some(from.0));
             }
             What::Sent {
                 id,
@@ -98,38 +98,41 @@ impl Event {
                 early,
             } => {
                 describe("sent", text);
-                (view.id, view.peer, view.kind) = (Some(*id), Some(to.0), Some(*kind));
-                view.flag = early.is_some();
+                (page_event.id, page_event.peer, page_event.kind) =
+                    (Some(*id), Some(to.0), Some(*kind));
+                page_event.flag = early.is_some();
             }
             What::Held { to, text, after } => {
                 describe("held", text);
-                (view.peer, view.lsn) = (Some(to.0), Some(after.0));
+                (page_event.peer, page_event.lsn) = (Some(to.0), Some(after.0));
             }
             What::Lost { id, to, kind, .. } => {
                 describe("lost", "");
-                (view.id, view.peer, view.kind) = (Some(*id), Some(to.0), Some(*kind));
+                (page_event.id, page_event.peer, page_event.kind) =
+                    (Some(*id), Some(to.0), Some(*kind));
             }
             What::Doubled { id, to, kind, .. } => {
                 describe("doubled", "");
-                (view.id, view.peer, view.kind) = (Some(*id), Some(to.0), Some(*kind));
+                (page_event.id, page_event.peer, page_event.kind) =
+                    (Some(*id), Some(to.0), Some(*kind));
             }
             What::Wrote { lsn, text, forced } => {
                 describe("wrote", text);
-                (view.lsn, view.flag) = (Some(lsn.0), *forced);
+                (page_event.lsn, page_event.flag) = (Some(lsn.0), *forced);
             }
             What::Synced { upto } => {
                 describe("synced", "");
-                view.lsn = Some(upto.0);
+                page_event.lsn = Some(upto.0);
             }
             What::Crashed { lost, .. } => {
                 describe("crashed", "");
-                view.lsn = Some(*lost);
+                page_event.lsn = Some(*lost);
             }
             What::Restarted { boot, .. } => {
                 describe("started", "");
-                view.lsn = Some(u64::from(boot.0));
+                page_event.lsn = Some(u64::from(boot.0));
             }
         }
-        view
+        page_event
     }
 }

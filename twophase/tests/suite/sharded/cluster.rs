@@ -30,20 +30,20 @@ impl Cluster {
         Self::with_quiescence_setup(seed, options, settle_time, None)
     }
 
-    /// With `prepare`, hosts keep the promises of `Protocol::may_rest`, and it is called with each machine.
+    /// With `configure_machine`, hosts keep the promises of `Protocol::may_rest`, and it is called with each machine.
     pub(super) fn with_quiescence_setup(
         seed: u64,
         options: ShardOptions,
         settle_time: Duration,
-        prepare: Option<fn(&mut Shards)>,
+        configure_machine: Option<fn(&mut Shards)>,
     ) -> Self {
         let members = Members::new((1..=3).map(NodeId)).expect("three machines");
         let mut config = WorldConfig::constant(MESSAGE_DELAY, SYNC_LATENCY);
         // A link that has become shorter lets messages overtake.
         config.weather.ordered = false;
         let mut world = World::new(seed, members, options, config).expect("the options fit");
-        if let Some(prepare) = prepare {
-            world.host(prepare);
+        if let Some(configure_machine) = configure_machine {
+            world.host(configure_machine);
         }
         for node_index in 0..3 {
             world.start(node_index).expect("an empty disk");
@@ -70,8 +70,12 @@ impl Cluster {
     }
 
     pub(super) fn run_for(&mut self, duration: Duration) {
-        let end = self.world.now() + duration;
-        while self.world.next().is_some_and(|next| next <= end) {
+        let deadline = self.world.now() + duration;
+        while self
+            .world
+            .next()
+            .is_some_and(|next_event_at| next_event_at <= deadline)
+        {
             self.step();
         }
     }
@@ -107,8 +111,8 @@ impl Cluster {
     }
 
     /// The values that a read has found, once it has its response.
-    pub(super) fn read_values(&mut self, read: CallId) -> Vec<i64> {
-        let (_, Outcome::Values { items }) = self.await_response(read) else {
+    pub(super) fn read_values(&mut self, read_call: CallId) -> Vec<i64> {
+        let (_, Outcome::Values { items }) = self.await_response(read_call) else {
             panic!("no values");
         };
         let values = items.iter().map(|item| parse_balance(item.value.as_ref()));

@@ -35,7 +35,7 @@ struct ScanWorkload {
     scan: Option<Scan>,
     /// Client 0 waits for a cut or a page, and not for a closing read.
     is_scanning: bool,
-    completed_scans: u64,
+    completed_scan_count: u64,
 }
 
 impl ScanWorkload {
@@ -58,7 +58,7 @@ impl ScanWorkload {
         assert_eq!(scan.items, BTreeMap::new(), "keys that were never written");
         self.history
             .answered(0, scan.cut_at, &Answer::Done(encode(&values)));
-        self.completed_scans += 1;
+        self.completed_scan_count += 1;
     }
 }
 
@@ -127,14 +127,14 @@ impl Workload for ScanWorkload {
 
     fn judge(&self) -> Result<Vec<(&'static str, u64)>, Violation> {
         let mut checks = self.history.judge()?;
-        checks.push(("scans", self.completed_scans));
+        checks.push(("scans", self.completed_scan_count));
         Ok(checks)
     }
 }
 
-fn run_seed(seed: u64, adjust: &dyn Fn(&mut ShardOptions)) -> sim::Outcome {
+fn run_seed(seed: u64, adjust_options: &dyn Fn(&mut ShardOptions)) -> sim::Outcome {
     let workload = Box::new(ScanWorkload::default());
-    run_with::<Shards>(seed, &Settings::default(), adjust, Some(workload))
+    run_with::<Shards>(seed, &Settings::default(), adjust_options, Some(workload))
 }
 
 #[test]
@@ -157,10 +157,10 @@ fn a_scan_finds_the_keys_of_one_moment_under_all_faults() {
 #[cfg(feature = "faults")]
 #[test]
 fn a_cut_that_does_not_wait_for_transactions_is_found() {
-    let plant = |options: &mut ShardOptions| {
+    let plant_bug = |options: &mut ShardOptions| {
         options.fault = Some(consensus_core::sharded::PlantedBug::CutDoesNotWait);
     };
-    let violation = (0..30).find_map(|seed| run_seed(seed, &plant).violation);
+    let violation = (0..30).find_map(|seed| run_seed(seed, &plant_bug).violation);
     let property = violation.map(|violation| violation.property);
     assert!(
         matches!(
@@ -183,12 +183,12 @@ fn scan_operation(cut: Transaction, shard: u16) -> Operation {
 #[test]
 fn a_cut_delays_a_transaction_by_a_few_messages_and_is_lost_with_its_leader() {
     let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
-    let [first, second, _] = one_key_per_shard();
+    let [first_key, second_key, _] = one_key_per_shard();
     let cut_call = cluster.call(0, 1, &Operation::Cut {});
     cluster.run_for(MESSAGE_DELAY * 3);
     cluster.client = ClientId(2);
     let started_at = cluster.world.now();
-    let payment_call = cluster.call(1, 1, &add_operation(&[(&first, 1), (&second, 1)]));
+    let payment_call = cluster.call(1, 1, &add_operation(&[(&first_key, 1), (&second_key, 1)]));
     let (responded_at, outcome) = cluster.await_response(payment_call);
     assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
     assert!(
@@ -205,9 +205,9 @@ fn a_cut_delays_a_transaction_by_a_few_messages_and_is_lost_with_its_leader() {
         Outcome::Page { items: Vec::new() }
     );
 
-    let (host, _) = cluster.hosts()[&NodeId(2)];
-    cluster.world.crash(host, None);
-    let page_call = cluster.call((host + 1) % 3, 3, &scan_operation(cut, 2));
+    let (host_index, _) = cluster.hosts()[&NodeId(2)];
+    cluster.world.crash(host_index, None);
+    let page_call = cluster.call((host_index + 1) % 3, 3, &scan_operation(cut, 2));
     assert!(matches!(
         cluster.await_response(page_call).1,
         Outcome::Refused { .. }
@@ -231,19 +231,23 @@ fn a_cut_whose_coordinator_is_lost_for_good_does_not_hold_the_other_shards() {
         cluster.step();
     }
     let coordinator = shard_of(&[], 3);
-    let (host, _) = cluster.hosts()[&coordinator];
-    cluster.world.crash(host, None);
+    let (host_index, _) = cluster.hosts()[&coordinator];
+    cluster.world.crash(host_index, None);
     let other_shard_key = one_key_per_shard()
         .into_iter()
         .find(|key| shard_of(key, 3) != coordinator);
     let other_shard_key = other_shard_key.expect("there are three shards");
     cluster.client = ClientId(2);
     let started_at = cluster.world.now();
-    let payment_call = cluster.call((host + 1) % 3, 1, &add_operation(&[(&other_shard_key, 1)]));
+    let payment_call = cluster.call(
+        (host_index + 1) % 3,
+        1,
+        &add_operation(&[(&other_shard_key, 1)]),
+    );
     let (responded_at, outcome) = cluster.await_response(payment_call);
     assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
-    let (waited, timeout) = (responded_at.since(started_at), Limits::default().timeout);
-    assert!(timeout / 4 < waited && waited < timeout, "{waited:?}");
+    let (latency, timeout) = (responded_at.since(started_at), Limits::default().timeout);
+    assert!(timeout / 4 < latency && latency < timeout, "{latency:?}");
 }
 
 /// Each retransmitted query would return the whole page.
@@ -256,12 +260,13 @@ fn a_large_page_is_not_requested_again_while_possibly_in_flight() {
             panic!("no cut");
         };
         cluster.run_for(Duration::from_secs(1));
-        let (host, _) = cluster.hosts()[&NodeId(1)];
-        let gateway = (host + 1) % 3;
-        let [from, to] = [gateway, host].map(|node_index| NodeId(node_index as u16 + 1));
+        let (host_index, _) = cluster.hosts()[&NodeId(1)];
+        let gateway_index = (host_index + 1) % 3;
+        let [from, to] =
+            [gateway_index, host_index].map(|node_index| NodeId(node_index as u16 + 1));
         cluster.world.distance(from, to, delay);
         let requests_before = cluster.world.sent_of("Ask");
-        let page_call = cluster.call(gateway, 2, &scan_operation(cut, 1));
+        let page_call = cluster.call(gateway_index, 2, &scan_operation(cut, 1));
         cluster.await_response(page_call);
         cluster.world.sent_of("Ask") - requests_before
     };

@@ -40,17 +40,25 @@ const fn node_id(node_index: usize) -> NodeId {
 /// A read whose query reaches one shard before a transfer, and the other after it.
 fn read_around_a_transfer(options: &ShardOptions) -> Vec<i64> {
     let (mut cluster, [first_leader, second_leader, reader]) = cluster_with_spread_leaders(options);
-    let [from, to, _] = one_key_per_shard();
-    let payment_call = cluster.call(first_leader, 1, &add_operation(&[(&from, 10), (&to, 10)]));
+    let [source_key, target_key, _] = one_key_per_shard();
+    let payment_call = cluster.call(
+        first_leader,
+        1,
+        &add_operation(&[(&source_key, 10), (&target_key, 10)]),
+    );
     cluster.await_response(payment_call);
     cluster.run_for(MESSAGE_DELAY * 50);
     cluster
         .world
         .distance(node_id(reader), node_id(second_leader), SLOW_LINK_DELAY);
-    let keys = vec![from.clone(), to.clone()];
+    let keys = vec![source_key.clone(), target_key.clone()];
     let read_call = cluster.call(reader, 1, &Operation::Read { keys });
     cluster.run_for(MESSAGE_DELAY * 5);
-    let transfer_call = cluster.call(first_leader, 2, &add_operation(&[(&from, -3), (&to, 3)]));
+    let transfer_call = cluster.call(
+        first_leader,
+        2,
+        &add_operation(&[(&source_key, -3), (&target_key, 3)]),
+    );
     cluster.await_response(transfer_call);
     cluster.read_values(read_call)
 }
@@ -141,9 +149,9 @@ fn a_read_that_exceeds_the_message_limit_is_rejected() {
     let keys = (0..).map(|number| Bytes::from(format!("long {number}")));
     let keys = keys.filter(|key| shard_of(key, 3) == NodeId(1));
     let keys: Vec<Bytes> = keys.take(10).collect();
-    let put = |key: &Bytes, bytes| Step::Put {
+    let put = |key: &Bytes, value_bytes| Step::Put {
         key: key.clone(),
-        value: vec![7; bytes].into(),
+        value: vec![7; value_bytes].into(),
     };
     for (sequence, key) in (1..).zip(&keys) {
         let steps = vec![put(key, 100_000)];
@@ -151,8 +159,8 @@ fn a_read_that_exceeds_the_message_limit_is_rejected() {
         let (_, outcome) = cluster.await_response(write_call);
         assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
     }
-    let mut read = |count: usize| {
-        let keys = keys[..count].to_vec();
+    let mut read = |key_count: usize| {
+        let keys = keys[..key_count].to_vec();
         let read_call = cluster.call(1, 20, &Operation::Read { keys });
         cluster.await_response(read_call).1
     };
@@ -192,8 +200,12 @@ fn a_machine_reports_no_leader_while_one_of_its_shards_has_none() {
 fn a_long_link_delays_a_read_and_does_not_prevent_it() {
     let (mut cluster, [first_leader, second_leader, reader]) =
         cluster_with_spread_leaders(&ShardOptions::default());
-    let [from, to, _] = one_key_per_shard();
-    let payment_call = cluster.call(first_leader, 1, &add_operation(&[(&from, 1), (&to, 2)]));
+    let [first_key, second_key, _] = one_key_per_shard();
+    let payment_call = cluster.call(
+        first_leader,
+        1,
+        &add_operation(&[(&first_key, 1), (&second_key, 2)]),
+    );
     cluster.await_response(payment_call);
     for node_index in [first_leader, second_leader] {
         cluster
@@ -203,7 +215,7 @@ fn a_long_link_delays_a_read_and_does_not_prevent_it() {
             .world
             .distance(node_id(node_index), node_id(reader), SLOW_LINK_DELAY * 2);
     }
-    let keys = vec![from, to];
+    let keys = vec![first_key, second_key];
     let read_call = cluster.call(reader, 1, &Operation::Read { keys });
     assert_eq!(cluster.read_values(read_call), [1, 2]);
 }
@@ -233,13 +245,13 @@ fn a_write_without_a_session_is_executed_once_over_a_long_link() {
 }
 
 /// The leaders of two shards do not reach each other, in one direction or in both, and the third machine reaches both.
-/// `cuts` lists the cut links as (from, to) indexes of the two leaders.
-fn transact_around_a_cut(cuts: &[(usize, usize)]) {
+/// `cut_links` lists the cut links as (from, to) indexes of the two leaders.
+fn transact_around_a_cut(cut_links: &[(usize, usize)]) {
     let (mut cluster, [first_leader, second_leader, _]) =
         cluster_with_spread_leaders(&ShardOptions::default());
-    let leaders = cluster.hosts();
+    let initial_hosts = cluster.hosts();
     let leader_ids = [first_leader, second_leader].map(node_id);
-    for (from, to) in cuts {
+    for (from, to) in cut_links {
         cluster.world.cut(leader_ids[*from], leader_ids[*to]);
     }
     cluster.run_for(Duration::from_secs(1));
@@ -266,8 +278,8 @@ fn transact_around_a_cut(cuts: &[(usize, usize)]) {
         );
         cluster.run_for(Duration::from_millis(sequence * 100));
     }
-    assert_eq!(cluster.hosts(), leaders, "no election did it");
-    for (from, to) in cuts {
+    assert_eq!(cluster.hosts(), initial_hosts, "no election did it");
+    for (from, to) in cut_links {
         cluster.world.mend(leader_ids[*from], leader_ids[*to]);
     }
     cluster.run_for(Duration::from_secs(1));
@@ -306,7 +318,7 @@ fn commits_under_write_skew(options: &ShardOptions) -> usize {
     let mut third_shard_keys = (0..)
         .map(|number| Bytes::from(format!("coordinated {number}")))
         .filter(|key| shard_of(key, 3) == NodeId(3));
-    let mut transact = |read_key_index: usize| {
+    let mut build_transaction = |read_key_index: usize| {
         let keys = [&key, &other_key];
         let add = |key| Step::Add { key, amount: 1 };
         Operation::Transact {
@@ -332,7 +344,7 @@ fn commits_under_write_skew(options: &ShardOptions) -> usize {
                 .distance(node_id(third_leader), node_id(node_index), extra_delay);
         }
         cluster.client = ClientId(2 + read_key_index as u128);
-        let call = cluster.call(third_leader, 1, &transact(read_key_index));
+        let call = cluster.call(third_leader, 1, &build_transaction(read_key_index));
         cluster.run_for(MESSAGE_DELAY * 3);
         call
     });

@@ -27,14 +27,14 @@ const SMALL_MEMORY_SEED: u64 = 10_016;
 struct DiskAccounting {
     written_bytes: usize,
     /// The size of each record that has not been deleted.
-    retained: VecDeque<(Lsn, usize)>,
+    retained_records: VecDeque<(Lsn, usize)>,
     /// The pending reclaim request.
     pending_reclaim: Option<Lsn>,
 }
 
 impl DiskAccounting {
     fn retained_bytes(&self) -> usize {
-        self.retained.iter().map(|(_, bytes)| bytes).sum()
+        self.retained_records.iter().map(|(_, bytes)| bytes).sum()
     }
 }
 
@@ -87,8 +87,8 @@ impl Load {
         self.cluster.await_response(call).1
     }
 
-    /// Writes each key of these shards once. Calls `check` after each write.
-    fn write_all_keys(&mut self, shards: &[u16], mut check: impl FnMut(&Self)) {
+    /// Writes each key of these shards once. Calls `check_after_write` after each write.
+    fn write_all_keys(&mut self, shards: &[u16], mut check_after_write: impl FnMut(&Self)) {
         for key_number in 0..KEYS_PER_SHARD {
             for shard in shards {
                 let keys = (0..).map(|salt| Bytes::from(format!("{key_number}/{salt}")));
@@ -100,7 +100,7 @@ impl Load {
                 let outcome = self.call(&Operation::Transact { steps });
                 assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
                 (0..3).for_each(|node_index| self.update_disk_accounting(node_index));
-                check(self);
+                check_after_write(self);
             }
         }
     }
@@ -109,21 +109,22 @@ impl Load {
     fn update_disk_accounting(&mut self, node_index: usize) {
         let (world, disk) = (&mut self.cluster.world, &mut self.disks[node_index]);
         let records = || world.records(NodeId(node_index as u16 + 1));
-        let last_counted_lsn = disk.retained.back().map(|(lsn, _)| *lsn);
+        let last_counted_lsn = disk.retained_records.back().map(|(lsn, _)| *lsn);
         for (lsn, record, _) in records().filter(|(lsn, ..)| Some(*lsn) > last_counted_lsn) {
             let mut bytes = Vec::new();
             record.encode(&mut bytes);
             disk.written_bytes += bytes.len();
-            disk.retained.push_back((lsn, bytes.len()));
+            disk.retained_records.push_back((lsn, bytes.len()));
         }
         let first_lsn = records().next().map_or(Lsn::ZERO, |(lsn, ..)| lsn);
-        disk.retained.retain(|(lsn, _)| *lsn >= first_lsn);
-        disk.pending_reclaim.take_if(|before| *before <= first_lsn);
+        disk.retained_records.retain(|(lsn, _)| *lsn >= first_lsn);
+        disk.pending_reclaim
+            .take_if(|reclaim_before_lsn| *reclaim_before_lsn <= first_lsn);
         if disk.pending_reclaim.is_none() && disk.retained_bytes() > LOG_BYTES {
             disk.pending_reclaim = last_counted_lsn;
         }
-        if let Some(before) = disk.pending_reclaim {
-            let input = Input::Reclaim(before);
+        if let Some(reclaim_before_lsn) = disk.pending_reclaim {
+            let input = Input::Reclaim(reclaim_before_lsn);
             world
                 .input(node_index, input)
                 .expect("every property holds");
@@ -274,12 +275,14 @@ fn the_leader_of_a_large_shard_may_pause_for_longer() {
 /// Sent through the window of proposals, the checkpoint would delay a commit by eight round trips.
 #[test]
 fn commits_do_not_wait_for_a_checkpoint() {
-    const KEYS: usize = 32;
+    const KEY_COUNT: usize = 32;
     let mut load = Load::new(1);
     let keys = (0_u32..).map(|number| Bytes::copy_from_slice(&number.to_le_bytes()));
-    let keys = keys.filter(|key| shard_of(key, 3) == NodeId(1)).take(KEYS);
+    let keys = keys
+        .filter(|key| shard_of(key, 3) == NodeId(1))
+        .take(KEY_COUNT);
     let mut latencies = Vec::new();
-    for key in keys.cycle().take(4 * KEYS) {
+    for key in keys.cycle().take(4 * KEY_COUNT) {
         let value = Bytes::from(vec![load.sequence as u8; 1 << 20]);
         load.values.insert(key.clone(), value.clone());
         let (steps, started_at) = (vec![Step::Put { key, value }], load.cluster.world.now());
@@ -288,15 +291,18 @@ fn commits_do_not_wait_for_a_checkpoint() {
     }
     latencies.sort();
     assert!(
-        latencies[4 * KEYS - 1] <= 2 * latencies[2 * KEYS],
+        latencies[4 * KEY_COUNT - 1] <= 2 * latencies[2 * KEY_COUNT],
         "{latencies:?}"
     );
 
     let (node_index, _) = load.cluster.hosts()[&NodeId(1)];
     let host = load.cluster.world.protocol(NodeId(node_index as u16 + 1));
     let status = host.expect("it is up").status().remove(0).node;
-    let uncovered = status.expect("it is the host").uncovered;
-    assert!(uncovered < 2 * KEYS, "no checkpoint was logged");
+    let uncovered_commit_count = status.expect("it is the host").uncovered;
+    assert!(
+        uncovered_commit_count < 2 * KEY_COUNT,
+        "no checkpoint was logged"
+    );
     load.cluster.world.crash(node_index, None);
     load.assert_values();
 }

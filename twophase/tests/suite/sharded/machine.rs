@@ -97,13 +97,14 @@ impl Machine {
             self.disk.push((Lsn(lsn), record));
         }
         self.unsynced_bytes_max = self.unsynced_bytes_max.max(self.unsynced_bytes);
-        for (timer, range) in self.effects.take_timers() {
-            match range {
+        for (timer, delay_range) in self.effects.take_timers() {
+            match delay_range {
                 // Staggered, so that machines do not campaign simultaneously.
-                Some(range) => {
-                    let stagger = (*range.end() - *range.start()) / 4 * u32::from(self.node.0 - 1);
+                Some(delay_range) => {
+                    let stagger = (*delay_range.end() - *delay_range.start()) / 4
+                        * u32::from(self.node.0 - 1);
                     self.timers
-                        .insert(timer, self.now + *range.start() + stagger)
+                        .insert(timer, self.now + *delay_range.start() + stagger)
                 }
                 None => self.timers.remove(&timer),
             };
@@ -130,8 +131,8 @@ impl Machine {
 
     /// Lets the next timer expire.
     pub(super) fn fire_next_timer(&mut self) {
-        let next = self.timers.iter().min_by_key(|(_, deadline)| **deadline);
-        let (timer, deadline) = next
+        let next_timer = self.timers.iter().min_by_key(|(_, deadline)| **deadline);
+        let (timer, deadline) = next_timer
             .map(|(timer, deadline)| (*timer, *deadline))
             .expect("a timer");
         self.timers.remove(&timer);
@@ -181,7 +182,7 @@ impl Machine {
     pub(super) fn durable_records(&self) -> Vec<(Lsn, Record)> {
         let durable_lsns = self.output.released_before..=self.gate.durable();
         let records = self.disk.iter();
-        let retained = records.filter(|(lsn, _)| durable_lsns.contains(lsn));
-        retained.cloned().collect()
+        let retained_records = records.filter(|(lsn, _)| durable_lsns.contains(lsn));
+        retained_records.cloned().collect()
     }
 }

@@ -30,9 +30,9 @@ use twophase::TwoPhase;
 type Shards = Sharded<Raft, TwoPhase>;
 type ShardOptions = Options<Raft, TwoPhase>;
 
-fn run_seed(seed: u64, adjust: &dyn Fn(&mut ShardOptions)) -> sim::Outcome {
+fn run_seed(seed: u64, adjust_options: &dyn Fn(&mut ShardOptions)) -> sim::Outcome {
     let workload = Box::new(ListAppend::default());
-    run_with::<Shards>(seed, &Settings::default(), adjust, Some(workload))
+    run_with::<Shards>(seed, &Settings::default(), adjust_options, Some(workload))
 }
 
 /// The default seeds. `SHARDED_SEEDS` overrides them, for example with `3000` or `518..519`.
@@ -42,10 +42,12 @@ const SEEDS: Range<u64> = 0..100;
 const REGRESSION_SEEDS: [u64; 4] = [1093, 1233, 2586, 2916];
 
 fn seeds() -> Range<u64> {
-    let Ok(requested) = std::env::var("SHARDED_SEEDS") else {
+    let Ok(seed_range_text) = std::env::var("SHARDED_SEEDS") else {
         return SEEDS;
     };
-    let (first, end) = requested.split_once("..").unwrap_or(("0", &requested));
+    let (first, end) = seed_range_text
+        .split_once("..")
+        .unwrap_or(("0", &seed_range_text));
     let parse_seed = |text: &str| text.parse().expect("a number");
     parse_seed(first)..parse_seed(end)
 }
@@ -91,8 +93,11 @@ fn shards_read_evicted_entries_back_under_faults() {
         assert_eq!(outcome.violation, None, "seed {seed}");
         totals.add(&outcome);
     }
-    let reads = totals.checks.get("evicted entries are on disk");
-    assert!(reads > Some(&100), "{reads:?} reads");
+    let evicted_read_count = totals.checks.get("evicted entries are on disk");
+    assert!(
+        evicted_read_count > Some(&100),
+        "{evicted_read_count:?} reads"
+    );
 }
 
 /// One machine after another loses its disk, and rejoins with an empty one.
@@ -121,18 +126,18 @@ fn machines_may_be_readmitted_under_faults() {
     sim::simulate_seeds(250..251, options);
 }
 
-/// A transfer over three shards, during which one machine fails permanently after `steps` steps,
+/// A transfer over three shards, during which one machine fails permanently after `step_count` steps,
 /// with its unsynced records lost or kept. Returns how long shards had no host, and how long
 /// transactions stayed in doubt after that. `None` if the transfer finished first.
 fn transfer_with_crash_after(
-    steps: usize,
+    step_count: usize,
     victim: usize,
     keep: Keep,
     options: ShardOptions,
 ) -> Option<(Duration, Duration)> {
     let mut cluster = Cluster::new(1, options, Duration::from_secs(2));
     let keys = one_key_per_shard();
-    let read = Operation::Read {
+    let read_operation = Operation::Read {
         keys: keys.to_vec(),
     };
     let payment_call = cluster.call(
@@ -145,7 +150,7 @@ fn transfer_with_crash_after(
     let transfer = add_operation(&[(&keys[0], -3), (&keys[1], 2), (&keys[2], 1)]);
     let started_at = cluster.world.now();
     let mut transfer_call = cluster.call(0, 2, &transfer);
-    for _ in 0..steps {
+    for _ in 0..step_count {
         cluster.step();
     }
     if cluster.world.now().since(started_at) > MESSAGE_DELAY * 15 {
@@ -173,7 +178,7 @@ fn transfer_with_crash_after(
             if elected_at.is_none() {
                 elected_at = Some(cluster.world.now());
                 // Read while shards may still be in doubt.
-                early_read_call = Some(cluster.call(survivor, 3, &read));
+                early_read_call = Some(cluster.call(survivor, 3, &read_operation));
             }
             if !in_doubt.any(|transaction| interrupted_transactions.contains(transaction)) {
                 break;
@@ -190,7 +195,7 @@ fn transfer_with_crash_after(
         let is_atomic = balances == [10, 10, 10] || balances == [7, 12, 11];
         assert!(is_atomic, "half a transfer was read: {balances:?}");
     }
-    let read_call = cluster.call(survivor, 4, &read);
+    let read_call = cluster.call(survivor, 4, &read_operation);
     assert_eq!(
         cluster.read_values(read_call),
         [7, 12, 11],
@@ -205,16 +210,16 @@ fn transfer_with_crash_after(
 /// outcome.
 #[test]
 fn any_machine_may_die_at_any_step() {
-    let (mut crashes, mut longest_times) = (0, (Duration::ZERO, Duration::ZERO));
+    let (mut crash_count, mut longest_times) = (0, (Duration::ZERO, Duration::ZERO));
     for victim in 0..3 {
         for keep in [Keep::Synced, Keep::All] {
-            for steps in 0.. {
+            for step_count in 0.. {
                 let Some((election_time, in_doubt_time)) =
-                    transfer_with_crash_after(steps, victim, keep, ShardOptions::default())
+                    transfer_with_crash_after(step_count, victim, keep, ShardOptions::default())
                 else {
                     break;
                 };
-                crashes += 1;
+                crash_count += 1;
                 longest_times = (
                     longest_times.0.max(election_time),
                     longest_times.1.max(in_doubt_time),
@@ -223,10 +228,10 @@ fn any_machine_may_die_at_any_step() {
         }
     }
     println!(
-        "{crashes} deaths; no host for {:?}, then in doubt for {:?}",
+        "{crash_count} deaths; no host for {:?}, then in doubt for {:?}",
         longest_times.0, longest_times.1
     );
-    assert!(crashes > 300, "only {crashes} deaths");
+    assert!(crash_count > 300, "only {crash_count} deaths");
     assert!(
         longest_times.1 <= MESSAGE_DELAY * 12,
         "in doubt for {:?}",
@@ -238,16 +243,16 @@ fn any_machine_may_die_at_any_step() {
 #[test]
 fn a_crash_delays_a_large_write_no_more_than_a_small_write() {
     let [key, ..] = one_key_per_shard();
-    let latency_of = |bytes| {
+    let latency_of = |value_bytes| {
         let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
-        let (host, _) = cluster.hosts()[&NodeId(1)];
-        cluster.world.crash(host, None);
+        let (host_index, _) = cluster.hosts()[&NodeId(1)];
+        cluster.world.crash(host_index, None);
         let steps = vec![Step::Put {
             key: key.clone(),
-            value: vec![7; bytes].into(),
+            value: vec![7; value_bytes].into(),
         }];
         let started_at = cluster.world.now();
-        let call = cluster.call((host + 1) % 3, 1, &Operation::Transact { steps });
+        let call = cluster.call((host_index + 1) % 3, 1, &Operation::Transact { steps });
         let (responded_at, outcome) = cluster.await_response(call);
         assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
         responded_at.since(started_at)
@@ -267,24 +272,25 @@ mod planted {
     /// How many seeds a planted bug survives at most.
     const SEEDS: u64 = 100;
 
-    fn assert_bug_found(name: &str, plant: &dyn Fn(&mut ShardOptions)) {
+    fn assert_bug_found(bug_name: &str, plant_bug: &dyn Fn(&mut ShardOptions)) {
         let violation =
-            (0..SEEDS).find_map(|seed| Some((seed, run_seed(seed, plant).violation?.property)));
-        println!("{name}: {violation:?}");
-        assert!(violation.is_some(), "{name} survived {SEEDS} seeds");
+            (0..SEEDS).find_map(|seed| Some((seed, run_seed(seed, plant_bug).violation?.property)));
+        println!("{bug_name}: {violation:?}");
+        assert!(violation.is_some(), "{bug_name} survived {SEEDS} seeds");
     }
 
     /// A read right after the election finds half a transfer.
     #[test]
     #[should_panic(expected = "half a transfer was read")]
     fn locks_that_are_not_taken_again_are_found() {
-        for (victim, steps) in (0..3).flat_map(|victim| (0..200).map(move |steps| (victim, steps)))
+        for (victim, step_count) in
+            (0..3).flat_map(|victim| (0..200).map(move |step_count| (victim, step_count)))
         {
             let options = ShardOptions {
                 fault: Some(PlantedBug::LocksNotRetaken),
                 ..ShardOptions::default()
             };
-            transfer_with_crash_after(steps, victim, Keep::All, options);
+            transfer_with_crash_after(step_count, victim, Keep::All, options);
         }
     }
 
@@ -313,8 +319,13 @@ mod planted {
 /// must not trigger the next rewrite, or the shards' logs carry nothing else.
 #[test]
 fn many_live_records_do_not_keep_a_shard_busy_with_reclaiming() {
-    let adjust = |options: &mut ShardOptions| options.shards = 4;
+    let adjust_options = |options: &mut ShardOptions| options.shards = 4;
     let workload = Box::new(ListAppend::default());
-    let outcome = run_with::<Shards>(3_002_055, &Settings::default(), &adjust, Some(workload));
+    let outcome = run_with::<Shards>(
+        3_002_055,
+        &Settings::default(),
+        &adjust_options,
+        Some(workload),
+    );
     assert_eq!(outcome.violation, None);
 }

@@ -11,8 +11,13 @@ fn options() -> RunOptions<'static, Shards> {
         .with_operator(OperatorTasks::All)
 }
 
-fn is_bug_found(with_bug: fn() -> RunOptions<'static, Shards>) -> bool {
-    (0..1_000).any(|seed| simulate(seed, with_bug()).outcome.violation.is_some())
+fn is_bug_found(options_with_bug: fn() -> RunOptions<'static, Shards>) -> bool {
+    (0..1_000).any(|seed| {
+        simulate(seed, options_with_bug())
+            .outcome
+            .violation
+            .is_some()
+    })
 }
 
 #[test]

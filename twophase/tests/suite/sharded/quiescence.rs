@@ -23,43 +23,46 @@ use std::{collections::BTreeSet, time::Duration};
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// The activity of three machines with three shards in ten minutes without requests.
-fn measure_idle(prepare: Option<fn(&mut Shards)>) -> Idle {
+fn measure_idle(configure_machine: Option<fn(&mut Shards)>) -> Idle {
     let laboratory = Laboratory::<ShardOptions> {
         settle: MINUTE,
         ..Laboratory::default()
     };
-    let idle = laboratory.idle::<Shards>(prepare, 10 * MINUTE);
+    let idle = laboratory.idle::<Shards>(configure_machine, 10 * MINUTE);
     idle.expect("no violation")
 }
 
 #[test]
 fn idle_shards_cost_next_to_nothing() {
-    let (awake, quiescent) = (
+    let (awake_activity, quiescent_activity) = (
         measure_idle(None),
         measure_idle(Some(|machine| machine.may_rest(10))),
     );
-    println!("in ten minutes awake {awake:?}, resting {quiescent:?}");
+    println!("in ten minutes awake {awake_activity:?}, resting {quiescent_activity:?}");
     assert!(
-        awake.messages > 120_000 && awake.records > 1_200,
-        "{awake:?}"
+        awake_activity.messages > 120_000 && awake_activity.records > 1_200,
+        "{awake_activity:?}"
     );
     assert!(
-        quiescent.messages <= 300 && quiescent.timers <= 300,
-        "{quiescent:?}"
+        quiescent_activity.messages <= 300 && quiescent_activity.timers <= 300,
+        "{quiescent_activity:?}"
     );
-    let records_and_leader_changes = (quiescent.records, quiescent.leader_changes);
-    assert_eq!(records_and_leader_changes, (0, 0), "{quiescent:?}");
+    let records_and_leader_changes = (
+        quiescent_activity.records,
+        quiescent_activity.leader_changes,
+    );
+    assert_eq!(records_and_leader_changes, (0, 0), "{quiescent_activity:?}");
 }
 
 #[test]
 fn quiescent_shards_are_strictly_serializable() {
     for seed in 0..60 {
-        let prepare: fn(&mut Shards) = match seed % 2 {
+        let configure_machine: fn(&mut Shards) = match seed % 2 {
             0 => |machine| machine.may_rest(0),
             _ => |machine| machine.may_rest(2),
         };
         let workload = Box::new(ListAppend::default());
-        let options = RunOptions::default().with_quiescence(prepare);
+        let options = RunOptions::default().with_quiescence(configure_machine);
         let outcome = simulate(seed, options.with_workload(workload)).outcome;
         let violation = &outcome.violation;
         assert!(
@@ -163,15 +166,15 @@ fn machines_that_stop_in_turn_leave_no_machine_with_all_shards() {
 #[test]
 fn a_stop_waits_until_the_shards_are_handed_over() {
     let mut service = StoreService::new(3, Limits::default(), Boot(1));
-    let mut out = Outbox::<Shards>::default();
+    let mut outbox = Outbox::<Shards>::default();
     let mut request_transfer = |service: &mut StoreService, id, event: Option<Event>| {
-        service.manage(Time::ZERO, CallId(id), Manage::Transfer(None), &mut out);
+        service.manage(Time::ZERO, CallId(id), Manage::Transfer(None), &mut outbox);
         if let Some(event) = event {
-            service.event(Time::ZERO, event, &mut out);
+            service.event(Time::ZERO, event, &mut outbox);
         }
-        let requests = std::mem::take(&mut out.requests);
+        let requests = std::mem::take(&mut outbox.requests);
         let was_requested = requests.contains(&Request::HandOver);
-        (was_requested, std::mem::take(&mut out.answers))
+        (was_requested, std::mem::take(&mut outbox.answers))
     };
     let rejection = |id, refusal| vec![(CallId(id), Answer::Refused(refusal))];
     let transfer_without_shards = request_transfer(&mut service, 1, None);
@@ -179,11 +182,16 @@ fn a_stop_waits_until_the_shards_are_handed_over() {
         transfer_without_shards,
         (false, rejection(1, Refusal::NotLeader(None)))
     );
-    let hosting = Event::Hosting {
+    let hosting_event = Event::Hosting {
         shard: NodeId(2),
         run: Some(Boot(1)),
     };
-    Service::<Shards>::event(&mut service, Time::ZERO, hosting, &mut Outbox::default());
+    Service::<Shards>::event(
+        &mut service,
+        Time::ZERO,
+        hosting_event,
+        &mut Outbox::default(),
+    );
     let leader = Some(NodeId(3));
     let mut body = Vec::new();
     NodeId(3).put(&mut body);

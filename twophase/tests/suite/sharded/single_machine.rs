@@ -61,16 +61,19 @@ fn a_large_state_is_written_in_bounded_batches() {
         "{peak_unsynced_bytes} bytes at once"
     );
     let is_snapshot = |(_, record): &&(Lsn, Record)| record.kind() == "Snapshot";
-    let snapshot_parts = machine.disk.iter().filter(is_snapshot).count();
-    assert!(snapshot_parts > 30, "{snapshot_parts} pieces of snapshots");
+    let snapshot_part_count = machine.disk.iter().filter(is_snapshot).count();
+    assert!(
+        snapshot_part_count > 30,
+        "{snapshot_part_count} pieces of snapshots"
+    );
 
     let restored_state = Machine::start(&options, 2, machine.durable_records())
-        .map(|mut restarted| restarted.run_until_restored());
+        .map(|mut restarted_machine| restarted_machine.run_until_restored());
     assert!(restored_state == Ok(state), "another state");
     // In the middle of a snapshot, or between its last piece and the group's record.
     for disk in crash_disks.into_iter().step_by(11) {
-        let restarted = Machine::start(&options, 2, disk);
-        restarted
+        let restarted_machine = Machine::start(&options, 2, disk);
+        restarted_machine
             .expect("each prefix is a legal state")
             .run_until_hosting();
     }
@@ -80,29 +83,30 @@ fn a_large_state_is_written_in_bounded_batches() {
 #[test]
 fn a_store_without_room_for_a_value_is_rejected() {
     let members = Members::new([NodeId(1)]).expect("one machine");
-    let check = |read_bytes_max| {
+    let validate_limit = |read_bytes_max| {
         let mut options = ShardOptions::default();
         options.store.read_bytes_max = read_bytes_max;
         Shards::config(&options, &members, NodeId(1)).map(|_| ())
     };
     for too_small_limit in [0, 64] {
-        let reason = check(too_small_limit).expect_err("no room");
+        let reason = validate_limit(too_small_limit).expect_err("no room");
         assert!(reason.contains("read_bytes_max"), "{reason}");
     }
-    assert_eq!(check(65), Ok(()));
+    assert_eq!(validate_limit(65), Ok(()));
 }
 
 /// With another number of shards, half of the keys would belong to shards that do not have them.
 #[test]
 fn a_machine_does_not_start_with_another_number_of_shards() {
-    let options = |shards| ShardOptions {
-        shards,
+    let options = |shard_count| ShardOptions {
+        shards: shard_count,
         ..ShardOptions::default()
     };
     let mut machine = Machine::start(&options(3), 1, Vec::new()).expect("an empty disk");
     machine.run_until_hosting();
-    for shards in [1, 2, 4, 8] {
-        let result = Machine::start(&options(shards), 2, machine.durable_records()).map(|_| ());
+    for shard_count in [1, 2, 4, 8] {
+        let result =
+            Machine::start(&options(shard_count), 2, machine.durable_records()).map(|_| ());
         let reason = result.expect_err("other shards").reason;
         assert!(reason.contains("number of shards"), "{reason}");
     }

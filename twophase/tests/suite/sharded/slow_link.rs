@@ -31,9 +31,9 @@ struct Network {
     /// When each slow link becomes idle.
     link_idle_at: BTreeMap<(NodeId, NodeId), Time>,
     /// The parts of snapshots that were sent: where each begins, and its length.
-    parts: Vec<(u64, usize)>,
+    snapshot_parts: Vec<(u64, usize)>,
     /// Whether the second part is dropped.
-    is_lossy: bool,
+    drops_second_part: bool,
 }
 
 impl Network {
@@ -52,7 +52,10 @@ impl Network {
         self.sent_count += 1;
         let mut departs_at = self.now;
         if let sharded::Message::Replica {
-            message: replicated::Message::Snapshot { at, part, .. },
+            message:
+                replicated::Message::Snapshot {
+                    at: offset, part, ..
+                },
             ..
         } = &message
         {
@@ -62,8 +65,8 @@ impl Network {
             *link_idle_at = departs_at.max(*link_idle_at) + TIME_PER_BYTE * bytes.len() as u32;
             departs_at = *link_idle_at;
             if !part.is_empty() {
-                self.parts.push((*at, part.len()));
-                if self.is_lossy && self.parts.len() == 2 {
+                self.snapshot_parts.push((*offset, part.len()));
+                if self.drops_second_part && self.snapshot_parts.len() == 2 {
                     return;
                 }
             }
@@ -111,14 +114,14 @@ impl Network {
     }
 
     fn run_for(&mut self, duration: Duration) {
-        let end = self.now + duration;
-        while self.now < end {
+        let deadline = self.now + duration;
+        while self.now < deadline {
             self.step();
         }
     }
 
-    /// Has the shard write a state of `bytes` bytes, wherever it is hosted.
-    fn write_checkpoint(&mut self, bytes: usize) {
+    /// Has the shard write a state of `state_bytes` bytes, wherever it is hosted.
+    fn write_checkpoint(&mut self, state_bytes: usize) {
         let boot_and_host = self.machines.values_mut().find_map(|machine| {
             let boots = machine
                 .output
@@ -135,17 +138,17 @@ impl Network {
             shard: SHARD,
             run: boot,
             request: atomic_commit::Request::Checkpoint {
-                state: Bytes::from(vec![7; bytes]),
+                state: Bytes::from(vec![7; state_bytes]),
             },
         }));
     }
 }
 
 /// Sends a snapshot of 2 MB to a machine without data. Returns the parts that were sent.
-fn catch_up(is_lossy: bool) -> Vec<(u64, usize)> {
+fn catch_up(drops_second_part: bool) -> Vec<(u64, usize)> {
     const STATE_BYTES: usize = 2_000_000;
     let mut network = Network {
-        is_lossy,
+        drops_second_part,
         ..Network::default()
     };
     network.start(1);
@@ -158,42 +161,48 @@ fn catch_up(is_lossy: bool) -> Vec<(u64, usize)> {
         |network: &Network| network.machines[&NodeId(3)].protocol.status()[0].records > 0;
     let deadline = network.now + TIME_PER_BYTE * STATE_BYTES as u32 * 3 / 2;
     while !has_caught_up(&network) {
-        assert!(network.now < deadline, "too late: {:?}", network.parts);
+        assert!(
+            network.now < deadline,
+            "too late: {:?}",
+            network.snapshot_parts
+        );
         network.step();
     }
-    let bytes: usize = network.parts.iter().map(|(_, bytes)| bytes).sum();
+    let sent_bytes: usize = network.snapshot_parts.iter().map(|(_, bytes)| bytes).sum();
     assert!(
-        bytes < STATE_BYTES * 5 / 4,
-        "{bytes} bytes for {STATE_BYTES}"
+        sent_bytes < STATE_BYTES * 5 / 4,
+        "{sent_bytes} bytes for {STATE_BYTES}"
     );
-    network.parts
+    network.snapshot_parts
 }
 
 #[test]
 fn a_snapshot_arrives_over_a_slow_link() {
-    let parts = catch_up(false);
-    let end_offsets = parts.iter().map(|(offset, bytes)| offset + *bytes as u64);
-    let start_offsets = parts.iter().skip(1).map(|(offset, _)| *offset);
+    let snapshot_parts = catch_up(false);
+    let end_offsets = snapshot_parts
+        .iter()
+        .map(|(offset, bytes)| offset + *bytes as u64);
+    let start_offsets = snapshot_parts.iter().skip(1).map(|(offset, _)| *offset);
     assert!(
         end_offsets
             .zip(start_offsets)
-            .all(|(end, next)| end == next),
-        "{parts:?}"
+            .all(|(end, next_start)| end == next_start),
+        "{snapshot_parts:?}"
     );
 }
 
 #[test]
 fn a_part_of_a_snapshot_that_is_lost_is_sent_again() {
-    let parts = catch_up(true);
+    let snapshot_parts = catch_up(true);
     let copies_of_part = |position: usize| {
-        parts
+        snapshot_parts
             .iter()
-            .filter(|(offset, _)| *offset == parts[position].0)
+            .filter(|(offset, _)| *offset == snapshot_parts[position].0)
             .count()
     };
     assert_eq!(
         (copies_of_part(0), copies_of_part(1), copies_of_part(3)),
         (1, 2, 1),
-        "{parts:?}"
+        "{snapshot_parts:?}"
     );
 }

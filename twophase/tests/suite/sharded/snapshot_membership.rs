@@ -22,8 +22,8 @@ fn run_for(
     should_deliver: impl Fn(u16, u16, &Message) -> bool,
 ) {
     for _ in 0..millis {
-        let due = cluster.now;
-        cluster.now = due + MILLISECOND;
+        let due_at = cluster.now;
+        cluster.now = due_at + MILLISECOND;
         for (from, to, message) in std::mem::take(&mut cluster.network) {
             if should_deliver(from, to, &message) {
                 cluster.receive(from, to, message);
@@ -32,7 +32,7 @@ fn run_for(
         for node in ticking_nodes {
             while let Some((_, timer)) = cluster[*node]
                 .next_timer()
-                .filter(|(deadline, _)| *deadline <= due)
+                .filter(|(deadline, _)| *deadline <= due_at)
             {
                 cluster.expire(*node, timer);
             }
@@ -64,7 +64,7 @@ fn reclaim(cluster: &mut Cluster<Shards>, node: u16) {
 }
 
 /// Runs a schedule in which only messages are lost. Returns the properties that were violated.
-fn run_schedule(prepare: fn(&mut Shards)) -> BTreeSet<&'static str> {
+fn run_schedule(configure_machine: fn(&mut Shards)) -> BTreeSet<&'static str> {
     let members = Members::new((1..=4).map(NodeId)).expect("four nodes are a cluster");
     let options = ShardOptions {
         shards: 1,
@@ -76,7 +76,7 @@ fn run_schedule(prepare: fn(&mut Shards)) -> BTreeSet<&'static str> {
     cluster.violations = Some(Vec::new());
     for id in 1..=4 {
         let mut node = Node::recover(config(id), []).expect("a blank disk is legal");
-        prepare(&mut node.protocol);
+        configure_machine(&mut node.protocol);
         cluster.start(id, node);
     }
     let is_kind = |message: &Message, kind: &str| format!("{message:?}").contains(kind);

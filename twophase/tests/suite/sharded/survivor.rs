@@ -35,35 +35,35 @@ fn one_disk_may_hold_half_a_transaction_that_it_can_neither_complete_nor_undo() 
         options.store.checkpoint_every,
     ) = (4, 4, 4);
     let mut cluster = Cluster::new(1, options, 5 * SECOND);
-    let [a, b, _] = one_key_per_shard();
+    let [key_a, key_b, _] = one_key_per_shard();
     let hosts = cluster.hosts();
     let [first_leader, second_leader] = [1, 2].map(|shard| hosts[&NodeId(shard)].0);
     assert_ne!(first_leader, second_leader, "the leaders are spread");
     let survivor = 3 - first_leader - second_leader;
-    let id = |node_index: usize| NodeId(node_index as u16 + 1);
+    let node_id = |node_index: usize| NodeId(node_index as u16 + 1);
     commit(
         &mut cluster,
         1,
-        &[(&a, "old value of a"), (&b, "old value of b")],
+        &[(&key_a, "old value of a"), (&key_b, "old value of b")],
     );
     cluster.run_for(SECOND);
 
     // From now on only the second shard's leader cannot reach the survivor. Every shard keeps its
     // majority.
-    cluster.world.cut(id(second_leader), id(survivor));
+    cluster.world.cut(node_id(second_leader), node_id(survivor));
     commit(
         &mut cluster,
         2,
-        &[(&a, "new value of a"), (&b, "new value of b")],
+        &[(&key_a, "new value of a"), (&key_b, "new value of b")],
     );
     for sequence in 3..40 {
-        commit(&mut cluster, sequence, &[(&a, "new value of a")]);
+        commit(&mut cluster, sequence, &[(&key_a, "new value of a")]);
     }
     // The log is truncated, as whenever it has grown long. A driver repeats this request until the
     // idle shards have taken snapshots too.
     let (last_lsn, ..) = cluster
         .world
-        .records(id(survivor))
+        .records(node_id(survivor))
         .last()
         .expect("it has written");
     for _ in 0..4 {
@@ -73,7 +73,7 @@ fn one_disk_may_hold_half_a_transaction_that_it_can_neither_complete_nor_undo() 
     }
 
     let mut disk = Vec::new();
-    let records = cluster.world.records(id(survivor));
+    let records = cluster.world.records(node_id(survivor));
     records.for_each(|(_, record, _)| record.encode(&mut disk));
     let is_on_disk = |value: &str| {
         disk.windows(value.len())
