@@ -86,24 +86,24 @@ impl Application for Queue {
             Command::Finish(number) => {
                 return self.waiting.remove_entry(&number).into_iter().collect();
             }
-            Command::Raise(amount) => self.last += amount,
+            Command::Raise(offset) => self.last += offset,
         }
         Jobs::new()
     }
 
-    fn read(&self, count: usize) -> Jobs {
-        let oldest_jobs = self.waiting.iter().take(count);
+    fn read(&self, jobs_max: usize) -> Jobs {
+        let oldest_jobs = self.waiting.iter().take(jobs_max);
         oldest_jobs
             .map(|(number, job)| (*number, job.clone()))
             .collect()
     }
 }
 
-/// Runs a job and records its completion with `finish`.
+/// Runs a job and records its completion with `record_completion`.
 async fn run_job<F>(
     (number, job): (u64, String),
     epoch: Epoch,
-    finish: impl Fn(&Command) -> F,
+    record_completion: impl Fn(&Command) -> F,
 ) -> Result<(), Failure>
 where
     F: Future<Output = Result<Jobs, TypedCallError>>,
@@ -118,7 +118,7 @@ where
     }
     // The job has had its effect, so retry only the report: returning an error would run the job
     // again. `Finish` is idempotent, and also reaches a new leader.
-    while let Err(error) = finish(&Command::Finish(number)).await {
+    while let Err(error) = record_completion(&Command::Finish(number)).await {
         let reason = net_quic::explain(&error);
         tracing::warn!("job {number} succeeded; retrying to record that: {reason}");
         sleep(RETRY_DELAY).await;
@@ -164,7 +164,7 @@ impl Worker {
         let queue = self.queue.clone();
         let job = tokio::spawn(async move {
             let _job_guard = job_guard;
-            run_job(job, epoch, |finish| queue.call(finish)).await
+            run_job(job, epoch, |command| queue.call(command)).await
         });
         job.await?
     }
@@ -184,7 +184,7 @@ async fn run(stderr: NonBlocking) -> Result<(), Failure> {
     }
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
     let cluster = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
-    let queue = cluster.client()?.typed::<Queue>(Duration::from_secs(10));
+    let queue_client = cluster.client()?.typed::<Queue>(Duration::from_secs(10));
     let jobs = match command {
         ["run", node] => {
             // Log leader changes and errors.
@@ -193,7 +193,7 @@ async fn run(stderr: NonBlocking) -> Result<(), Failure> {
             let (node, state) = (NodeId(node.parse()?), Typed(Queue::default()));
             let mut node = cluster.start::<Raft, _>(node, state).await?;
             let worker = Worker {
-                queue,
+                queue: queue_client,
                 watch: node.watch().clone(),
                 job_lock: Arc::default(),
             };
@@ -202,14 +202,14 @@ async fn run(stderr: NonBlocking) -> Result<(), Failure> {
             let (node_result, ()) = tokio::join!(node.wait(), leader_task);
             return Ok(node_result?);
         }
-        ["add", job] => queue.call(&Command::Add(job.to_string())).await?,
-        ["drop", number] => queue.call(&Command::Finish(number.parse()?)).await?,
-        ["list", count] => queue.read(&count.parse()?).await?,
+        ["add", job] => queue_client.call(&Command::Add(job.to_string())).await?,
+        ["drop", number] => queue_client.call(&Command::Finish(number.parse()?)).await?,
+        ["list", count] => queue_client.read(&count.parse()?).await?,
         _ => {
             // The offset grows at each restore by more than the number of jobs added in between,
             // provided that less than one job is added per millisecond.
             let offset = UNIX_EPOCH.elapsed()?.as_millis() as u64;
-            queue.call(&Command::Raise(offset)).await?
+            queue_client.call(&Command::Raise(offset)).await?
         }
     };
     for (number, job) in jobs {
@@ -250,14 +250,16 @@ mod tests {
         let queue = RefCell::new(queue);
         let failures = [SessionError::Unknown, SessionError::Refused(Refusal::Busy)];
         let failures = RefCell::new(failures.into_iter());
-        let finish = |command: &Command| match (failures.borrow_mut().next(), command) {
+        let record_completion = |command: &Command| match (failures.borrow_mut().next(), command) {
             (Some(failure), _) => ready(Err(failure.into())),
-            (None, Command::Finish(job)) => {
-                ready(Ok(queue.borrow_mut().apply(Command::Finish(*job))))
+            (None, Command::Finish(job_number)) => {
+                ready(Ok(queue.borrow_mut().apply(Command::Finish(*job_number))))
             }
             (None, _) => panic!("expected `Finish`"),
         };
-        run_job(job, Epoch::of_term(1), finish).await.unwrap();
+        run_job(job, Epoch::of_term(1), record_completion)
+            .await
+            .unwrap();
         assert_eq!(queue.borrow().read(1), Jobs::new());
         assert_eq!(fs::read_to_string(runs_file).unwrap(), "1\n");
         assert_eq!(failures.borrow().len(), 0);

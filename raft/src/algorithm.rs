@@ -30,6 +30,7 @@ pub struct Options {
     /// See [`Config::election_timeout`].
     pub election_timeout: RangeInclusive<Duration>,
     /// See [`Config::heartbeat`].
+    #[doc(alias = "heartbeat_interval")]
     pub heartbeat: Duration,
     /// See [`Config::pre_vote`].
     pub pre_vote: bool,
@@ -44,12 +45,14 @@ pub struct Options {
     /// See [`Config::inflight_appends_max`].
     pub inflight_appends_max: usize,
     /// See [`Config::keep_bytes`].
+    #[doc(alias = "retained_log_bytes")]
     pub keep_bytes: usize,
     /// See [`Limits::reads_anywhere`].
     pub reads_anywhere: bool,
     /// See [`Limits::snapshot_bytes`].
     pub snapshot_bytes: usize,
     /// See [`Limits::unrest`].
+    #[doc(alias = "churn")]
     pub unrest: Churn,
     /// A planted bug.
     #[cfg(feature = "faults")]
@@ -161,8 +164,10 @@ impl Algorithm for Raft {
             ("snapshot_bytes", options.snapshot_bytes > 0),
             ("unrest", options.unrest.every > 0),
         ];
-        let ignored = fields.iter().filter(|(_, is_set)| is_nested && *is_set);
-        ignored.map(|(name, _)| String::from(*name)).collect()
+        let ignored_fields = fields.iter().filter(|(_, is_set)| is_nested && *is_set);
+        ignored_fields
+            .map(|(name, _)| String::from(*name))
+            .collect()
     }
 
     fn named_options() -> Vec<consensus_core::options::NamedOption<Options>> {
@@ -319,7 +324,7 @@ impl Algorithm for Raft {
 
     fn entries(record: &Record) -> Option<&Run> {
         match record {
-            Record::Append { run } => Some(run),
+            Record::Append { run: entries } => Some(entries),
             Record::HardState { .. } | Record::Commit { .. } | Record::Snapshot { .. } => None,
         }
     }
@@ -391,11 +396,11 @@ impl Algorithm for Raft {
     fn history(&self) -> Option<History> {
         let snapshot = self.members.snapshot().cloned();
         let mut history = snapshot.map_or_else(History::default, History::of_snapshot);
-        for run in self.log.runs() {
-            if run.is_evicted() {
+        for entries in self.log.runs() {
+            if entries.is_evicted() {
                 return None;
             }
-            history.follow_with(run);
+            history.follow_with(entries);
         }
         history.accepted = self.log.last_epoch();
         history.epoch = Epoch::of_term(self.term);
@@ -411,7 +416,7 @@ impl Algorithm for Raft {
         let manifest = history.snapshot.clone().map(Box::new);
         records.extend(manifest.map(|manifest| Record::Snapshot { manifest }));
         let runs = history.runs.iter().cloned();
-        records.extend(runs.map(|run| Record::Append { run }));
+        records.extend(runs.map(|entries| Record::Append { run: entries }));
         records.push(Record::Commit {
             index: history.last(),
         });

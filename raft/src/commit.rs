@@ -63,8 +63,8 @@ impl Raft {
             return;
         }
         let mut newly_committed_bytes = 0;
-        self.log.each(self.commit.next(), quorum_match, |run| {
-            newly_committed_bytes += run.payload_bytes()
+        self.log.each(self.commit.next(), quorum_match, |entries| {
+            newly_committed_bytes += entries.payload_bytes()
         });
         leader.uncommitted_bytes = leader
             .uncommitted_bytes
@@ -94,16 +94,14 @@ impl Raft {
         // the ones that the state has applied.
         let is_overwrite_pending = !self.overwrite_record.is_durable();
         // Stops at an evicted entry. The driver reads it back when the application has capacity.
-        self.delivered_index = self
-            .log
-            .deliver(
-                self.delivered_index.next(),
-                self.commit,
-                |run| match is_overwrite_pending {
-                    true => effects.emit(Event::Committed(run)),
-                    false => effects.emit_early(Event::Committed(run), Early::QuorumHolds),
-                },
-            );
+        self.delivered_index =
+            self.log
+                .deliver(self.delivered_index.next(), self.commit, |entries| {
+                    match is_overwrite_pending {
+                        true => effects.emit(Event::Committed(entries)),
+                        false => effects.emit_early(Event::Committed(entries), Early::QuorumHolds),
+                    }
+                });
         if self.commit.0 - self.recorded_commit.0 >= 4096 {
             self.recorded_commit = self.commit;
             // Losing this record is harmless, because the commit index can be learned again.

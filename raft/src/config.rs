@@ -18,6 +18,7 @@ pub struct Config {
     pub election_timeout: RangeInclusive<Duration>,
     /// A leader's heartbeat interval, whether busy or idle. Default 50 ms, a third of the minimum
     /// election timeout. A host scales up both defaults while hundreds of its groups are awake.
+    #[doc(alias = "heartbeat_interval")]
     pub heartbeat: Duration,
     /// Whether to collect pre-votes before campaigning, so that a partitioned node does not disrupt
     /// the group when it returns [Ongaro14 §9.6]. Default on.
@@ -48,6 +49,7 @@ pub struct Config {
     pub inflight_appends_max: usize,
     /// Payload bytes of entries that a node retains although its newest snapshot covers them, so
     /// that a slightly lagging follower needs no snapshot. Default 64 MiB.
+    #[doc(alias = "retained_log_bytes")]
     pub keep_bytes: usize,
     /// Maximum payload bytes of uncommitted commands at a leader. Further commands are rejected as
     /// busy. Default 64 MiB.

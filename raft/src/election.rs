@@ -94,7 +94,7 @@ impl Raft {
     /// Asks for pre-votes, which changes no durable state on any node.
     fn pre_campaign(&mut self, effects: &mut Effects<Self>) {
         self.role = Role::PreCandidate {
-            granted: vec![self.config.node],
+            granted_by: vec![self.config.node],
         };
         if self.is_elected() {
             return self.campaign(false, effects);
@@ -117,11 +117,11 @@ impl Raft {
         };
         self.enter_term(term, Some(self.config.node), effects);
         (self.leader, self.heard_from_leader) = (None, false);
-        let mut granted = Vec::new();
+        let mut granted_by = Vec::new();
         if planted!(self.config, LeadsBeforeDisk) {
-            granted.push(self.config.node);
+            granted_by.push(self.config.node);
         }
-        self.role = Role::Candidate { granted };
+        self.role = Role::Candidate { granted_by };
         let request = self.vote_request(term, false, is_transfer);
         for peer in self.voting_peers() {
             effects.send_early(peer, request.clone(), Early::Campaign);
@@ -129,10 +129,10 @@ impl Raft {
     }
 
     fn vote_request(&self, term: u64, is_pre_vote: bool, is_transfer: bool) -> Message {
-        let (last, last_term) = (self.log.last(), self.log.last_epoch().round());
+        let (last_index, last_term) = (self.log.last(), self.log.last_epoch().round());
         Message::RequestVote {
             term,
-            last,
+            last: last_index,
             last_term,
             pre: is_pre_vote,
             transfer: is_transfer,
@@ -323,12 +323,12 @@ impl Raft {
         // Compare the last term first, then the length; a tie is up to date [Ongaro14 §3.6.1].
         let own_log_position = (self.log.last_epoch().round(), self.log.last());
         // The log of a disk that is not admitted may lack entries that this node has acknowledged.
-        let up_to_date = (last_term, last_index) >= own_log_position && self.is_admitted();
+        let is_log_up_to_date = (last_term, last_index) >= own_log_position && self.is_admitted();
         self.note_outranked_candidate(last_term);
         if is_pre_vote {
             // A pre-vote is not recorded, so several candidates may get one for the same term.
             let may_vote = term > self.term && term < Self::TERM_LIMIT;
-            if may_vote && up_to_date && !self.ignores_candidates() {
+            if may_vote && is_log_up_to_date && !self.ignores_candidates() {
                 effects.send(
                     from,
                     Message::Vote {
@@ -348,7 +348,7 @@ impl Raft {
         // One vote per term. The same candidate may get it again, because the first response may
         // have been lost.
         let may_vote = self.vote.is_none_or(|vote| vote == from) && self.leader.is_none();
-        if !(may_vote && up_to_date) {
+        if !(may_vote && is_log_up_to_date) {
             return self.reject_vote(from, is_pre_vote, effects);
         }
         if self.vote.is_none() {
@@ -372,11 +372,11 @@ impl Raft {
         &mut self,
         from: NodeId,
         term: u64,
-        granted: bool,
+        is_granted: bool,
         is_pre_vote: bool,
         effects: &mut Effects<Self>,
     ) {
-        if !granted {
+        if !is_granted {
             return;
         }
         // A pre-vote is for the term that this node would start, not for its current one.
@@ -386,8 +386,8 @@ impl Raft {
             self.term
         };
         let granted_by = match &mut self.role {
-            Role::PreCandidate { granted } if is_pre_vote && term == expected_term => granted,
-            Role::Candidate { granted } if !is_pre_vote && term == expected_term => granted,
+            Role::PreCandidate { granted_by } if is_pre_vote && term == expected_term => granted_by,
+            Role::Candidate { granted_by } if !is_pre_vote && term == expected_term => granted_by,
             _ => return,
         };
         // Ignore duplicate votes.
@@ -408,11 +408,12 @@ impl Raft {
     /// Whether a quorum has granted its votes. The candidate's own vote is required, and counts
     /// only once it is durable.
     fn is_elected(&self) -> bool {
-        let (Role::PreCandidate { granted } | Role::Candidate { granted }) = &self.role else {
+        let (Role::PreCandidate { granted_by } | Role::Candidate { granted_by }) = &self.role
+        else {
             return false;
         };
-        granted.contains(&self.config.node)
-            && self.voters().is_quorum(|node| granted.contains(&node))
+        granted_by.contains(&self.config.node)
+            && self.voters().is_quorum(|node| granted_by.contains(&node))
     }
 
     pub(crate) fn on_durable(&mut self, lsn: Lsn, effects: &mut Effects<Self>) {
@@ -437,11 +438,11 @@ impl Raft {
                     leader.match_advanced = true;
                 }
             }
-            Role::Candidate { granted }
-                if self.term_record.is_durable() && !granted.contains(&self.config.node) =>
+            Role::Candidate { granted_by }
+                if self.term_record.is_durable() && !granted_by.contains(&self.config.node) =>
             {
-                granted.push(self.config.node);
-                granted.sort_unstable();
+                granted_by.push(self.config.node);
+                granted_by.sort_unstable();
                 if self.is_elected() {
                     self.become_leader(effects);
                 }
@@ -477,7 +478,7 @@ impl Raft {
             uncommitted_bytes: 0,
             committed_bytes: 0,
             pending_write: None,
-            idle_checks: 0,
+            idle_check_count: 0,
             reads: LeaderReads::default(),
             quiescence: LeaderRest::default(),
             transfer: None,
@@ -535,15 +536,15 @@ impl Raft {
                 return self.step_down(effects);
             }
         }
-        leader.idle_checks += 1;
-        if leader.idle_checks >= Self::IDLE_CHECKS_PER_DISK_PROBE {
+        leader.idle_check_count += 1;
+        if leader.idle_check_count >= Self::IDLE_CHECKS_PER_DISK_PROBE {
             effects.persist(Record::Commit { index: commit });
         }
         let (last_lsn, durable_lsn) = (effects.last(), effects.durable());
         if last_lsn > durable_lsn {
             let pending_write = (Since::new(last_lsn, durable_lsn), 0);
             leader.pending_write.get_or_insert(pending_write);
-            leader.idle_checks = 0;
+            leader.idle_check_count = 0;
         }
         let responsive_peers = leader
             .progress

@@ -41,11 +41,11 @@ impl Raft {
 
     pub(crate) fn roster(&self) -> Roster {
         let (index, members) = self.members.newest();
-        let committed = self.commit.max(self.members.known_committed_index());
+        let committed_index = self.commit.max(self.members.known_committed_index());
         let standing = self.own_disk.map_or(Standing::Initial, |disk| {
-            disk.standing(self.config.node, self.members.history(), committed)
+            disk.standing(self.config.node, self.members.history(), committed_index)
         });
-        let mut roster = Roster::new(*index, members.clone(), committed, standing);
+        let mut roster = Roster::new(*index, members.clone(), committed_index, standing);
         roster.leader_committed = self.leader_committed();
         roster
     }

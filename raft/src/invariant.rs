@@ -156,16 +156,18 @@ impl RaftInvariants {
         let Some(voter_count) = self.voter_count else {
             return Ok(());
         };
-        let (last, epoch) = (run.last(), run.epoch());
+        let (last_index, epoch) = (run.last(), run.epoch());
         let replaced_disks = self.replaced_disks.iter().map(|(_, disk)| disk);
         let disks = self.disks.values().chain(replaced_disks);
-        let holder_count = disks.filter(|disk| disk.contains(last, epoch)).count();
+        let holder_count = disks
+            .filter(|disk| disk.contains(last_index, epoch))
+            .count();
         self.check(
             QUORUM_ON_DISK,
             holder_count >= majority(voter_count),
             || {
                 format!(
-                    "node {node} delivered {last} of term {epoch}, which {holder_count} disks hold"
+                    "node {node} delivered {last_index} of term {epoch}, which {holder_count} disks hold"
                 )
             },
         )
@@ -214,12 +216,12 @@ impl RaftInvariants {
             .members
             .snapshot()
             .map_or(Index::ZERO, |manifest| manifest.index);
-        let is_found = |(index, epoch): (&Index, &Epoch)| {
+        let is_entry_recovered = |(index, epoch): (&Index, &Epoch)| {
             *index <= state.log.base() || state.log.epoch(*index) == Some(*epoch)
         };
         let is_recovered = disk.snapshot_index <= recovered_snapshot_index
             && disk.term <= state.term
-            && disk.entries.iter().all(is_found);
+            && disk.entries.iter().all(is_entry_recovered);
         let durable_summary = (
             disk.term,
             disk.snapshot_index,
@@ -296,10 +298,10 @@ impl RaftInvariants {
             self.check_committed_by_quorum(node, state)?;
         }
         match previous_position {
-            Some((term, last, _)) if term == state.term => {
-                self.check(LEADER_APPEND_ONLY, last <= position.1, || {
+            Some((term, previous_last_index, _)) if term == state.term => {
+                self.check(LEADER_APPEND_ONLY, previous_last_index <= position.1, || {
                     format!(
-                        "node {node} leads term {term} and went back from {last} to {}",
+                        "node {node} leads term {term} and went back from {previous_last_index} to {}",
                         position.1
                     )
                 })

@@ -27,8 +27,8 @@ pub(crate) struct MembershipHistory {
 }
 
 fn joint_voters(membership: &Membership) -> Joint {
-    let to_members = |list: &[_]| {
-        Members::new(list.iter().map(|member: &Member| member.node))
+    let to_members = |voters: &[_]| {
+        Members::new(voters.iter().map(|member: &Member| member.node))
             .expect("a membership is validated before it is logged")
     };
     if membership.outgoing.is_empty() {
@@ -42,10 +42,10 @@ fn joint_voters(membership: &Membership) -> Joint {
 }
 
 impl MembershipHistory {
-    pub(crate) fn new(initial: Membership) -> Self {
-        let voters = joint_voters(&initial);
+    pub(crate) fn new(initial_membership: Membership) -> Self {
+        let voters = joint_voters(&initial_membership);
         Self {
-            base: (Index::ZERO, initial),
+            base: (Index::ZERO, initial_membership),
             appended: vec![],
             voters,
             snapshot: None,
@@ -66,8 +66,8 @@ impl MembershipHistory {
     /// membership.
     pub(crate) fn entry_as_of(&self, index: Index) -> &(Index, Membership) {
         let is_at_or_before = |(entry_index, _): &&(Index, Membership)| *entry_index <= index;
-        let newest = self.appended.iter().rev().find(is_at_or_before);
-        newest.unwrap_or(&self.base)
+        let newest_entry = self.appended.iter().rev().find(is_at_or_before);
+        newest_entry.unwrap_or(&self.base)
     }
 
     /// All memberships with their indexes, oldest first.
@@ -79,8 +79,8 @@ impl MembershipHistory {
     /// The index of the last membership but one. A leader appends a change only after the previous
     /// one is committed, so this holds also after a restart, when the commit index is out of date.
     pub(crate) fn known_committed_index(&self) -> Index {
-        let previous = self.appended.iter().rev().nth(1);
-        previous.unwrap_or(&self.base).0
+        let previous_entry = self.appended.iter().rev().nth(1);
+        previous_entry.unwrap_or(&self.base).0
     }
 
     #[inline]
@@ -121,12 +121,12 @@ impl MembershipHistory {
 
     /// All members, in ascending order.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = NodeId> {
-        let newest = &self.newest().1;
-        let all_members = newest
+        let newest_membership = &self.newest().1;
+        let all_members = newest_membership
             .voters
             .iter()
-            .chain(&newest.outgoing)
-            .chain(&newest.learners);
+            .chain(&newest_membership.outgoing)
+            .chain(&newest_membership.learners);
         let mut nodes: Vec<NodeId> = all_members.map(|member| member.node).collect();
         nodes.sort_unstable();
         nodes.dedup();
@@ -177,12 +177,12 @@ impl Raft {
         let Role::Leader(leader) = &self.role else {
             return Err(Reason::NotLeader { hint: self.leader });
         };
-        let (index, newest) = self.members.newest();
+        let (index, newest_membership) = self.members.newest();
         let skips_checks = planted!(self.config, ChangeWhilePending);
         // Allow one change at a time, and none before an entry of this term is committed. Otherwise
         // two leaders could commit with disjoint majorities [Ongaro15].
         if (*index > self.commit && !skips_checks)
-            || !newest.outgoing.is_empty()
+            || !newest_membership.outgoing.is_empty()
             || leader.transfer.is_some()
         {
             return Err(Reason::ChangePending { index: *index });
@@ -192,19 +192,22 @@ impl Raft {
                 index: self.log.last(),
             });
         }
-        let mut next_membership = newest.changed(changes, |node| self.is_caught_up(node))?;
+        let mut next_membership =
+            newest_membership.changed(changes, |node| self.is_caught_up(node))?;
         let count_missing = |members: &[Member], other_members: &[Member]| {
             members
                 .iter()
                 .filter(|member| other_members.iter().all(|other| other.node != member.node))
                 .count()
         };
-        let changed_voter_count = count_missing(&next_membership.voters, &newest.voters)
-            + count_missing(&newest.voters, &next_membership.voters);
+        let changed_voter_count = count_missing(&next_membership.voters, &newest_membership.voters)
+            + count_missing(&newest_membership.voters, &next_membership.voters);
         // If one voter is added or removed, any old and new majorities overlap [Ongaro14 §4.1]. A
         // larger change needs joint consensus [Ongaro14 §4.3].
         if changed_voter_count > 1 {
-            next_membership.outgoing.clone_from(&newest.voters);
+            next_membership
+                .outgoing
+                .clone_from(&newest_membership.voters);
         }
         // The new voters take effect on append. Without a responsive majority of them, the entry
         // would never commit, the leader would step down, and nodes without the entry could not be
@@ -261,9 +264,9 @@ impl Raft {
             kind: EntryKind::Membership,
             ..self.log.next_place(self.epoch())
         };
-        let run = Run::single(position, &membership.to_entry());
-        self.on_membership_appended(&run, effects);
-        self.append_as_leader(run, effects);
+        let entry = Run::single(position, &membership.to_entry());
+        self.on_membership_appended(&entry, effects);
+        self.append_as_leader(entry, effects);
         self.sync_progress_with_members();
     }
 
@@ -288,12 +291,12 @@ impl Raft {
 
     /// Leaves a joint membership once it is committed [Ongaro14 §4.3].
     pub(crate) fn leave_joint_if_committed(&mut self, effects: &mut Effects<Self>) {
-        let (index, newest) = self.members.newest();
+        let (index, newest_membership) = self.members.newest();
         if *index > self.commit || !matches!(self.role, Role::Leader(_)) {
             return;
         }
-        if !newest.outgoing.is_empty() {
-            let mut next_membership = newest.clone();
+        if !newest_membership.outgoing.is_empty() {
+            let mut next_membership = newest_membership.clone();
             next_membership.outgoing.clear();
             self.append_membership(&next_membership, effects);
         }
@@ -303,10 +306,10 @@ impl Raft {
     /// its vote, until it knows that entry to be committed [Ongaro14 §4.2.2]: the remaining voters
     /// may lack the entry, and then cannot get the votes of the nodes that have it.
     pub(crate) fn may_campaign(&self) -> bool {
-        let (index, newest) = self.members.newest();
-        let (previous_index, previous) = self.members.entry_as_of(index.previous());
-        self.is_voter_in(*index, newest)
-            || *index > self.commit && self.is_voter_in(*previous_index, previous)
+        let (index, newest_membership) = self.members.newest();
+        let (previous_index, previous_membership) = self.members.entry_as_of(index.previous());
+        self.is_voter_in(*index, newest_membership)
+            || *index > self.commit && self.is_voter_in(*previous_index, previous_membership)
     }
 
     /// A leader that is no longer a voter keeps leading until that change and all entries that it
@@ -380,9 +383,9 @@ impl Raft {
     /// candidate's newest membership, which need not list the candidate [Ongaro14 §4.2.2]. As leader
     /// it overwrites the stale entry and steps down, like a leader that has removed itself.
     pub(crate) fn note_outranked_candidate(&mut self, last_term: u64) {
-        let (index, newest) = self.members.newest();
+        let (index, newest_membership) = self.members.newest();
         // After a committed removal, a quorum of the remaining voters outranks the candidate too.
-        let is_needed = newest.find(self.config.node).is_some() || *index > self.commit;
+        let is_needed = newest_membership.find(self.config.node).is_some() || *index > self.commit;
         self.blocks_election |= self.leader.is_none()
             && last_term < self.log.last_epoch().round()
             && is_needed

@@ -23,6 +23,7 @@ pub enum Message {
         /// The term of that entry.
         last_term: u64,
         /// Whether this is a pre-vote, which changes no node's term or vote [Ongaro14 §9.6].
+        #[doc(alias = "is_pre_vote")]
         pre: bool,
         /// Set for a leadership transfer, so that nodes that still hear from the leader do not
         /// ignore the candidate [Ongaro14 §4.2.3].
@@ -37,6 +38,7 @@ pub enum Message {
         /// Whether the vote is granted.
         granted: bool,
         /// Whether this responds to a pre-vote.
+        #[doc(alias = "is_pre_vote")]
         pre: bool,
     },
     /// The leader replicates entries. If the entry before `run` matches, the receiver's whole log
@@ -45,11 +47,13 @@ pub enum Message {
         /// The leader's term.
         term: u64,
         /// The entries, with the index and term of the preceding entry.
+        #[doc(alias = "entries")]
         run: Run,
         /// The leader's commit index.
         commit: Index,
     },
     /// The sender's log matches the leader's up to `matched`, and is durable up to there.
+    #[doc(alias = "AppendResponse")]
     Appended {
         /// The leader's term.
         term: u64,
@@ -61,6 +65,7 @@ pub enum Message {
         /// The follower's term.
         term: u64,
         /// The index of that preceding entry.
+        #[doc(alias = "rejected_index")]
         asked: Index,
         /// The highest index at which the logs may match.
         hint: Index,
@@ -79,6 +84,7 @@ pub enum Message {
     },
     /// The response to a heartbeat. Also sent with round 0 by a follower that has unquiesced, or
     /// whose term differs from the leader's.
+    #[doc(alias = "HeartbeatResponse")]
     Heard {
         /// The leader's term.
         term: u64,
@@ -124,6 +130,7 @@ pub enum Message {
     /// The response to `ReadIndex`. A quorum or the lease confirmed the sender's leadership after
     /// the request arrived, so `index` covers everything committed before the request. Also answers
     /// that incarnation's earlier requests.
+    #[doc(alias = "ReadIndexResponse")]
     ReadIndexed {
         /// The leader's term.
         term: u64,
@@ -210,15 +217,15 @@ impl fmt::Debug for Message {
 }
 
 impl Message {
-    /// Whether `earlier` only announces a commit index, which this message announces too.
-    pub(crate) fn repeats_commit(&self, earlier: &Self) -> bool {
+    /// Whether `earlier_message` only announces a commit index, which this message announces too.
+    pub(crate) fn repeats_commit(&self, earlier_message: &Self) -> bool {
         let (term, announced_commit) = match self {
             // A follower commits no further than the append's last entry.
             Self::Append { term, run, commit } => (term, run.last().min(*commit)),
             Self::Commit { term, commit } => (term, *commit),
             _ => return false,
         };
-        matches!(earlier, Self::Commit { term: earlier_term, commit } if earlier_term == term && *commit <= announced_commit)
+        matches!(earlier_message, Self::Commit { term: earlier_term, commit } if earlier_term == term && *commit <= announced_commit)
     }
 
     /// The sender's term. For a pre-vote request, the proposed term, which the sender has not

@@ -23,6 +23,7 @@ use consensus_core::{
 pub enum Timer {
     /// The minimum election timeout has passed without a message from the leader, so the node stops
     /// ignoring candidates. Arms [`Timer::Election`].
+    #[doc(alias = "MinElectionTimeout")]
     Quiet,
     /// The randomized remainder of the election timeout has passed too.
     Election,
@@ -57,7 +58,7 @@ pub(crate) struct Leader {
     /// A record that is not durable yet, and the number of quorum checks that it has waited.
     pub(crate) pending_write: Option<(Since, u32)>,
     /// Quorum checks since the last local disk write.
-    pub(crate) idle_checks: u8,
+    pub(crate) idle_check_count: u8,
     /// The pending leadership transfer.
     pub(crate) transfer: Option<crate::transfer::LeadershipTransfer>,
     /// The leader is no longer a voter. It commits the entries that it has accepted, and accepts no
@@ -71,9 +72,9 @@ pub(crate) enum Role {
     /// Follows the leader, if one is known.
     Follower,
     /// Collects pre-votes.
-    PreCandidate { granted: Vec<NodeId> },
+    PreCandidate { granted_by: Vec<NodeId> },
     /// Collects votes. Its own vote counts once it is durable.
-    Candidate { granted: Vec<NodeId> },
+    Candidate { granted_by: Vec<NodeId> },
     /// Boxed, because it is much larger than the other variants.
     Leader(Box<Leader>),
 }
@@ -109,7 +110,7 @@ pub struct Raft {
     /// batch.
     pub(crate) heard_from_leader: bool,
     /// Snapshot progress reports since the leader's last message.
-    pub(crate) snapshot_reports: u8,
+    pub(crate) snapshot_report_count: u8,
     /// Highest index known to match the current leader's log [Ongaro14 §3.5].
     pub(crate) verified_index: Index,
     /// The current leader's commit index.

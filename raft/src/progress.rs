@@ -10,7 +10,7 @@ use consensus_core::{
 const CATCH_UP_BYTES_MIN: usize = 64 << 10;
 /// A follower counts as catching up if, per heartbeat interval, it acknowledges at least this many
 /// bytes and at least twice the bytes committed.
-const CATCH_UP_RATE_MIN: usize = 1 << 20;
+const CATCH_UP_BYTES_PER_HEARTBEAT_MIN: usize = 1 << 20;
 /// Maximum doublings of the in-flight limit. More would exceed any window.
 const WINDOW_DOUBLINGS_MAX: u32 = 16;
 
@@ -36,7 +36,7 @@ const LOST_AFTER_ROUNDS: u8 = 3;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 struct Contradictions {
     /// The number of heartbeat rounds with such a rejection.
-    rounds: u8,
+    round_count: u8,
     last_round: Option<u64>,
 }
 
@@ -120,11 +120,11 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    pub(crate) const fn new(peer: NodeId, last: Index) -> Self {
+    pub(crate) const fn new(peer: NodeId, last_index: Index) -> Self {
         Self {
             peer,
             matched: Index::ZERO,
-            next: last.next(),
+            next: last_index.next(),
             state: ReplicationState::Probe(false),
             inflight: VecDeque::new(),
             inflight_bytes: 0,
@@ -140,10 +140,10 @@ impl Progress {
             recently_acked_bytes: 0,
             window_doublings: 0,
             last_append_at: IgnoredInEq(Time::ZERO),
-            next_at_heartbeat: IgnoredInEq(last.next()),
+            next_at_heartbeat: IgnoredInEq(last_index.next()),
             snapshot_offer: None,
             contradictions: IgnoredInEq(Contradictions {
-                rounds: 0,
+                round_count: 0,
                 last_round: None,
             }),
             has_lost_entries: false,
@@ -162,14 +162,14 @@ impl Progress {
         }
     }
 
-    /// Records that an append ending at `last` was sent.
+    /// Records that an append ending at `last_index` was sent.
     #[inline]
-    pub(crate) fn on_append_sent(&mut self, last: Index, bytes: usize) {
+    pub(crate) fn on_append_sent(&mut self, last_index: Index, bytes: usize) {
         match &mut self.state {
             ReplicationState::Probe(has_append_in_flight) => *has_append_in_flight = true,
             ReplicationState::Replicate => {
-                self.next = last.next();
-                self.inflight.push_back((last, bytes));
+                self.next = last_index.next();
+                self.inflight.push_back((last_index, bytes));
                 self.inflight_bytes += bytes;
             }
             ReplicationState::Snapshot(_) => {}
@@ -193,8 +193,8 @@ impl Progress {
                 snapshot_offer.stalled_rounds = 0;
             }
         }
-        while let Some((last, bytes)) = self.inflight.front()
-            && *last <= self.matched
+        while let Some((last_index, bytes)) = self.inflight.front()
+            && *last_index <= self.matched
         {
             self.inflight_bytes -= bytes;
             self.recently_acked_bytes += bytes;
@@ -278,13 +278,13 @@ impl Progress {
         if contradictions.last_round.replace(self.acked_round) == Some(self.acked_round) {
             return;
         }
-        contradictions.rounds += 1;
-        if contradictions.rounds >= LOST_AFTER_ROUNDS {
+        contradictions.round_count += 1;
+        if contradictions.round_count >= LOST_AFTER_ROUNDS {
             // Stop counting the lost entries, and send them again before an election can depend on
             // this voter. A lower match index is always safe: it commits less.
             *contradictions = Contradictions::default();
             (self.matched, self.has_lost_entries) = (Index::ZERO, true);
-        } else if contradictions.rounds > 1 {
+        } else if contradictions.round_count > 1 {
             // If the rejections were only late, the response to this entry clears the suspicion.
             self.resend_entry = Some(self.matched);
         }
@@ -390,7 +390,7 @@ impl Progress {
                 .take()
                 .filter(|offer| !offer.is_installed);
         } else if acked_bytes > 0
-            && acked_bytes < CATCH_UP_RATE_MIN.max(2 * committed_bytes)
+            && acked_bytes < CATCH_UP_BYTES_PER_HEARTBEAT_MIN.max(2 * committed_bytes)
             && self.window_doublings < WINDOW_DOUBLINGS_MAX
         {
             // A higher limit would not help a follower that acknowledges nothing, for example while
@@ -399,11 +399,11 @@ impl Progress {
         }
     }
 
-    /// Whether the follower has everything up to `last`, with nothing in flight.
-    pub(crate) fn is_idle(&self, last: Index) -> bool {
+    /// Whether the follower has everything up to `last_index`, with nothing in flight.
+    pub(crate) fn is_idle(&self, last_index: Index) -> bool {
         self.state == ReplicationState::Replicate
             && self.inflight.is_empty()
-            && self.matched == last
+            && self.matched == last_index
     }
 
     /// Whether the group may quiesce without this follower: it is unresponsive, and has no offered
@@ -555,13 +555,21 @@ mod tests {
         let mut progress = straggler(1);
         for doublings in 1..=3 {
             assert_eq!(
-                run_heartbeat_interval(&mut progress, CATCH_UP_RATE_MIN, CATCH_UP_RATE_MIN),
+                run_heartbeat_interval(
+                    &mut progress,
+                    CATCH_UP_BYTES_PER_HEARTBEAT_MIN,
+                    CATCH_UP_BYTES_PER_HEARTBEAT_MIN
+                ),
                 CATCH_UP_BYTES_MIN << doublings
             );
         }
         for _ in 0..10 {
             assert_eq!(
-                run_heartbeat_interval(&mut progress, 2 * CATCH_UP_RATE_MIN, CATCH_UP_RATE_MIN),
+                run_heartbeat_interval(
+                    &mut progress,
+                    2 * CATCH_UP_BYTES_PER_HEARTBEAT_MIN,
+                    CATCH_UP_BYTES_PER_HEARTBEAT_MIN
+                ),
                 CATCH_UP_BYTES_MIN << 3
             );
         }
@@ -608,7 +616,7 @@ mod tests {
     #[test]
     fn slow_link_causes_almost_no_retransmission() {
         let mut progress = straggler(10);
-        (11..=26).for_each(|entry| progress.on_append_sent(Index(entry), 1 << 20));
+        (11..=26).for_each(|index| progress.on_append_sent(Index(index), 1 << 20));
         let mut resent_indexes = Vec::new();
         for round in 1..=200 {
             progress.tick(round);
@@ -617,7 +625,7 @@ mod tests {
         }
         assert_eq!(progress.next, Index(27));
         assert!(
-            resent_indexes.len() < 10 && resent_indexes.iter().all(|entry| *entry == Index(26))
+            resent_indexes.len() < 10 && resent_indexes.iter().all(|index| *index == Index(26))
         );
     }
 
@@ -632,7 +640,7 @@ mod tests {
 
     #[test]
     fn the_log_is_retained_longer_for_a_follower_that_restores_a_larger_snapshot() {
-        let rounds_retained = |size| {
+        let rounds_retained = |snapshot_bytes| {
             let mut progress = Progress::new(NodeId(2), COMMIT);
             progress.offer_snapshot(Box::new(Manifest {
                 id: SnapshotId(1),
@@ -640,7 +648,7 @@ mod tests {
                 epoch: consensus_core::Epoch::of_term(1),
                 members: Default::default(),
                 coming: Vec::new(),
-                size,
+                size: snapshot_bytes,
             }));
             (0..).find(|round| {
                 let is_released = progress.needs_log_after(RECLAIM_AFTER_ROUNDS).is_none();

@@ -32,6 +32,7 @@ impl Raft {
     /// message in response to a request, a message or
     /// [`Input::Unreachable`](consensus_core::Input::Unreachable).
     #[must_use]
+    #[doc(alias = "is_quiesced")]
     pub fn is_resting(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => leader.quiescence.is_resting(),
@@ -42,6 +43,7 @@ impl Raft {
     /// Plants a bug: the leader quiesces as soon as the group is idle, without its followers'
     /// consent.
     #[cfg(feature = "faults")]
+    #[doc(alias = "quiesce_without_consent")]
     pub const fn rest_alone(&mut self) {
         self.quiesces_without_consent = true;
     }
@@ -209,7 +211,7 @@ impl Raft {
     pub(crate) fn on_quiesce_response(
         &mut self,
         now: Time,
-        (from, round, accepts): (NodeId, u64, bool),
+        (from, round, accepts_offer): (NodeId, u64, bool),
         effects: &mut Effects<Self>,
     ) {
         let (skips_consent, last_index) = (self.skips_consent(), self.log.last());
@@ -220,7 +222,7 @@ impl Raft {
             return;
         }
         let follower = leader.progress.iter_mut().find(|p| p.peer == from);
-        if let Some(progress) = follower.filter(|p| accepts && p.matched == last_index) {
+        if let Some(progress) = follower.filter(|p| accepts_offer && p.matched == last_index) {
             progress.accepted_quiesce_round = progress.accepted_quiesce_round.max(round);
             self.quiesce_if_all_accept(effects);
         } else {
@@ -249,9 +251,9 @@ impl Raft {
         if !leader.quiescence.end() {
             return false;
         }
-        let (heartbeat, min_election_timeout) =
+        let (heartbeat_interval, min_election_timeout) =
             (self.config.heartbeat, *self.config.election_timeout.start());
-        effects.set_timer(Timer::Heartbeat, heartbeat..=heartbeat);
+        effects.set_timer(Timer::Heartbeat, heartbeat_interval..=heartbeat_interval);
         effects.set_timer(
             Timer::CheckQuorum,
             min_election_timeout..=min_election_timeout,
@@ -344,7 +346,7 @@ impl Raft {
     /// A lost follower was up to date, so it wakes the leader only if the quorum is now in doubt.
     /// Otherwise the leader sends it a single heartbeat, in case it has already restarted and knows
     /// no leader.
-    pub(crate) fn on_peer_unreachable(
+    pub(crate) fn unquiesce_on_unreachable(
         &mut self,
         now: Time,
         lost_peer: NodeId,

@@ -337,11 +337,11 @@ impl Raft {
                 .pending_proposals
                 .iter_mut()
                 .map(|(pending_token, _)| pending_token);
-            let transfer = leader
+            let transfer_token = leader
                 .transfer
                 .iter_mut()
                 .map(|transfer| &mut transfer.token);
-            for pending_token in proposal_tokens.chain(transfer) {
+            for pending_token in proposal_tokens.chain(transfer_token) {
                 pending_token.take_if(|pending_token| *pending_token == token);
             }
         }
@@ -355,7 +355,7 @@ pub(crate) struct ForwardedReads {
     last_request_number: u64,
     pending: VecDeque<(Token, Option<u64>)>,
     /// Consecutive retries without a response.
-    retries: u32,
+    retry_count: u32,
 }
 
 impl ForwardedReads {
@@ -371,7 +371,7 @@ impl Raft {
     #[inline]
     pub(crate) fn forward_reads(&mut self, effects: &mut Effects<Self>) {
         let newest_read = self.forwarded_reads.pending.back();
-        if newest_read.is_some_and(|(_, number)| number.is_none()) {
+        if newest_read.is_some_and(|(_, request_number)| request_number.is_none()) {
             self.forward_pending_reads(effects);
         }
     }
@@ -386,10 +386,10 @@ impl Raft {
             .forwarded_reads
             .pending
             .front()
-            .is_some_and(|(_, number)| number.is_some());
+            .is_some_and(|(_, request_number)| request_number.is_some());
         self.forwarded_reads.last_request_number += 1;
-        for (_, number) in &mut self.forwarded_reads.pending {
-            number.get_or_insert(self.forwarded_reads.last_request_number);
+        for (_, request_number) in &mut self.forwarded_reads.pending {
+            request_number.get_or_insert(self.forwarded_reads.last_request_number);
         }
         self.send_read_index(leader, effects);
         if !has_request_in_flight {
@@ -404,8 +404,8 @@ impl Raft {
         if self.forwarded_reads.pending.is_empty() {
             return;
         }
-        self.forwarded_reads.retries += 1;
-        let time_waited = self.config.heartbeat * self.forwarded_reads.retries;
+        self.forwarded_reads.retry_count += 1;
+        let time_waited = self.config.heartbeat * self.forwarded_reads.retry_count;
         match self.leader {
             Some(leader) if time_waited < *self.config.election_timeout.end() => {
                 self.send_read_index(leader, effects);
@@ -447,7 +447,7 @@ impl Raft {
         if boot != self.config.boot() && !planted!(self.config, AnswersAcrossRuns) {
             return;
         }
-        self.forwarded_reads.retries = 0;
+        self.forwarded_reads.retry_count = 0;
         while let Some((token, request_number)) = self.forwarded_reads.pending.front().copied()
             && request_number.is_some_and(|request_number| request_number <= number)
         {
@@ -465,7 +465,7 @@ impl Raft {
             return;
         }
         effects.cancel_timer(Timer::Reads);
-        self.forwarded_reads.retries = 0;
+        self.forwarded_reads.retry_count = 0;
         let hint = self.leader;
         while let Some((token, _)) = self.forwarded_reads.pending.pop_front() {
             self.reject_request(Some(token), Reason::NotLeader { hint }, effects);

@@ -47,7 +47,7 @@ impl WalPositions {
             self.entry_marks.pop_back();
         }
         self.unmarked_bytes += bytes;
-        let is_due = self
+        let is_mark_due = self
             .entry_marks
             .back()
             .is_none_or(|(mark_lsn, mark_index)| {
@@ -57,7 +57,7 @@ impl WalPositions {
                 mark_index.0 + MARK_INTERVAL_ENTRIES <= first_index.0
                     || (is_far && self.entry_marks.len() < MARKS_MAX / 4)
             });
-        if is_due {
+        if is_mark_due {
             self.unmarked_bytes = bytes;
             self.entry_marks.push_back((lsn, first_index));
             if self.entry_marks.len() > MARKS_MAX {
@@ -69,7 +69,7 @@ impl WalPositions {
     /// An upper bound on the indexes stored in records before `before_lsn`.
     fn last_index_before(&self, before_lsn: Lsn) -> Index {
         let next_mark = self.entry_marks.iter().find(|(lsn, _)| *lsn >= before_lsn);
-        next_mark.map_or(Index(u64::MAX), |(_, first)| first.previous())
+        next_mark.map_or(Index(u64::MAX), |(_, first_index)| first_index.previous())
     }
 
     /// Notes that a snapshot covers the entries up to `base_index`.

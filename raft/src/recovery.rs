@@ -21,7 +21,7 @@ pub(crate) struct Recovery {
     boot: Boot,
     term: u64,
     vote: Option<NodeId>,
-    term_record: Lsn,
+    term_record_lsn: Lsn,
     last_lsn: Lsn,
     log: Tail,
     /// The first entries of the log were released, so a snapshot record that covers them must
@@ -44,7 +44,7 @@ impl Recovery {
             boot,
             term: 0,
             vote: None,
-            term_record: Lsn::ZERO,
+            term_record_lsn: Lsn::ZERO,
             last_lsn: Lsn::ZERO,
             log,
             awaits_snapshot: false,
@@ -63,20 +63,20 @@ impl Recovery {
                 if term < self.term {
                     return replay_error("its term is older than the one before");
                 }
-                (self.term, self.vote, self.term_record) = (term, vote, lsn);
+                (self.term, self.vote, self.term_record_lsn) = (term, vote, lsn);
                 self.wal_positions.set_hard_state_lsn(lsn);
             }
-            Record::Append { run } => {
-                self.restart_after_gap(&run);
-                if run.first() <= self.log.base() {
+            Record::Append { run: entries } => {
+                self.restart_after_gap(&entries);
+                if entries.first() <= self.log.base() {
                     return replay_error("its entries lie before the beginning of the log");
                 }
-                self.log.truncate(run.first().previous());
-                self.members.truncate(run.first());
-                self.members.on_append(&run);
+                self.log.truncate(entries.first().previous());
+                self.members.truncate(entries.first());
+                self.members.on_append(&entries);
                 self.wal_positions
-                    .on_append(lsn, run.first(), run.payload_bytes());
-                self.log.append_written(run, lsn);
+                    .on_append(lsn, entries.first(), entries.payload_bytes());
+                self.log.append_written(entries, lsn);
                 self.log.evict(self.log.last(), lsn);
             }
             Record::Commit { index } => self.commit = self.commit.max(index),
@@ -148,7 +148,7 @@ impl Recovery {
             config: StaticConfig(IgnoredInEq((self.config, self.boot))),
             term: self.term,
             vote: self.vote,
-            term_record: Since::new(self.term_record, self.last_lsn),
+            term_record: Since::new(self.term_record_lsn, self.last_lsn),
             overwrite_record: Since::new(Lsn::ZERO, self.last_lsn),
             commit,
             delivered_index: base,
@@ -159,7 +159,7 @@ impl Recovery {
             reported_leader: None,
             has_recent_leader: false,
             heard_from_leader: false,
-            snapshot_reports: 0,
+            snapshot_report_count: 0,
             verified_index: Index::ZERO,
             leader_commit: Index::ZERO,
             must_acknowledge: false,

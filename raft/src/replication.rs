@@ -47,10 +47,10 @@ impl Raft {
         if leader.is_leaving {
             return self.reject_request(token, Reason::NotLeader { hint: None }, effects);
         }
-        let bytes = commands.payload_bytes();
+        let payload_bytes = commands.payload_bytes();
         // With nothing uncommitted, accept a proposal of any size, or it could never succeed.
         let is_full = leader.uncommitted_bytes > 0
-            && leader.uncommitted_bytes + bytes > uncommitted_bytes_max;
+            && leader.uncommitted_bytes + payload_bytes > uncommitted_bytes_max;
         // During a transfer the log must stop growing, so that the target can catch up.
         if leader.transfer.is_some() || is_full {
             return self.reject_request(token, Reason::Busy, effects);
@@ -58,7 +58,7 @@ impl Raft {
         if commands.is_empty() {
             return;
         }
-        leader.uncommitted_bytes += bytes;
+        leader.uncommitted_bytes += payload_bytes;
         hot_vec::push(&mut leader.pending_proposals, (token, commands));
     }
 
@@ -143,8 +143,12 @@ impl Raft {
                 // By log matching, if this entry matches then so do all earlier ones
                 // [Ongaro14 §3.5].
                 match self.log.read(resend_index, 1) {
-                    Some(run) => {
-                        let message = Message::Append { term, run, commit };
+                    Some(entries) => {
+                        let message = Message::Append {
+                            term,
+                            run: entries,
+                            commit,
+                        };
                         effects.send_early(progress.peer, message, early_send_reason);
                     }
                     // The entry is being read back.
@@ -180,13 +184,17 @@ impl Raft {
                     );
                     break;
                 }
-                let Some(run) = self.log.read(progress.next, append_bytes_max) else {
+                let Some(entries) = self.log.read(progress.next, append_bytes_max) else {
                     // The entries are being read back, and another flush follows.
                     break;
                 };
                 // Pipelining: count the run as in flight, and continue without its acknowledgement.
-                progress.on_append_sent(run.last(), run.payload_bytes());
-                let message = Message::Append { term, run, commit };
+                progress.on_append_sent(entries.last(), entries.payload_bytes());
+                let message = Message::Append {
+                    term,
+                    run: entries,
+                    commit,
+                };
                 if parallel_write {
                     effects.send_early(progress.peer, message, early_send_reason);
                 } else {
@@ -359,7 +367,7 @@ impl Raft {
     #[inline]
     pub(crate) fn accept_leader(&mut self, from: NodeId, effects: &mut Effects<Self>) -> bool {
         if self.leader == Some(from) && matches!(self.role, Role::Follower) {
-            (self.heard_from_leader, self.snapshot_reports) = (true, 0);
+            (self.heard_from_leader, self.snapshot_report_count) = (true, 0);
             return true;
         }
         self.follow_new_leader(from, effects)
@@ -383,7 +391,7 @@ impl Raft {
         self.leader = Some(from);
         self.verified_index = Index::ZERO;
         self.leader_commit = Index::ZERO;
-        (self.heard_from_leader, self.snapshot_reports) = (true, 0);
+        (self.heard_from_leader, self.snapshot_report_count) = (true, 0);
         self.report_leader(effects);
         true
     }
@@ -568,7 +576,7 @@ impl Raft {
             progress.restart_probe();
         }
         if self.quiesce_after_heartbeats.is_some() {
-            self.on_peer_unreachable(now, node, effects);
+            self.unquiesce_on_unreachable(now, node, effects);
         }
     }
 

@@ -32,7 +32,7 @@ pub(crate) fn send_snapshot(
 ) {
     let previous_offer = progress.offered_snapshot();
     let previous_offer =
-        previous_offer.filter(|offered| offered.index >= base && !offered.id.is_checkpoint());
+        previous_offer.filter(|manifest| manifest.index >= base && !manifest.id.is_checkpoint());
     let Some(manifest) = previous_offer.or(members.snapshot()).cloned().map(Box::new) else {
         return;
     };
@@ -126,18 +126,18 @@ impl Raft {
             // Include silent followers, which may be restarting.
             let min_matched = leader.progress.iter().map(|p| p.matched).min();
             let mut kept_bytes = 0;
-            for run in self
+            for entries in self
                 .log
                 .runs_reversed()
-                .skip_while(|run| run.first() > covered_index)
+                .skip_while(|entries| entries.first() > covered_index)
             {
-                kept_bytes += run.payload_bytes();
+                kept_bytes += entries.payload_bytes();
                 if kept_bytes > self.config.keep_bytes
-                    || min_matched.is_none_or(|matched| matched >= run.last())
+                    || min_matched.is_none_or(|matched| matched >= entries.last())
                 {
                     break;
                 }
-                compact_index = run.first().previous();
+                compact_index = entries.first().previous();
             }
         }
         self.limit_compaction_for_transfers(compact_index, SNAPSHOT_OFFER_ROUNDS_MAX)
@@ -256,8 +256,8 @@ impl Raft {
         if self.leader == Some(peer) {
             // Bounded, because a deposed leader finishes its transfer, which would suppress
             // elections until then.
-            if self.snapshot_reports < PROGRESS_REPORTS_MAX {
-                self.snapshot_reports += 1;
+            if self.snapshot_report_count < PROGRESS_REPORTS_MAX {
+                self.snapshot_report_count += 1;
                 self.heard_from_leader = true;
             }
         } else if let Some(progress) = self.progress_of(peer) {

@@ -69,11 +69,14 @@ impl Raft {
         if let Role::Leader(leader) = &self.role
             && let Some(target) = best_transfer_target(&leader.progress, self.voters())
         {
-            let (term, last) = (self.term, target.matched);
+            let (term, last_index) = (self.term, target.matched);
             let early_send_reason = Early::Authority(self.term_record_lsn());
             effects.send_early(
                 target.peer,
-                Message::TimeoutNow { term, last },
+                Message::TimeoutNow {
+                    term,
+                    last: last_index,
+                },
                 early_send_reason,
             );
         }
@@ -82,7 +85,7 @@ impl Raft {
     /// Asks the target to campaign once it has the whole log. It may be elected at any moment from
     /// then on, so leases are void for the rest of this term.
     pub(crate) fn drive_transfer(&mut self, effects: &mut Effects<Self>) {
-        let (term, last) = (self.term, self.log.last());
+        let (term, last_index) = (self.term, self.log.last());
         let early_send_reason = Early::Authority(self.term_record_lsn());
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -93,13 +96,16 @@ impl Raft {
         let is_caught_up = leader
             .progress
             .iter()
-            .any(|p| p.peer == transfer.target && p.matched == last);
+            .any(|p| p.peer == transfer.target && p.matched == last_index);
         if is_caught_up && !transfer.is_target_notified {
             transfer.is_target_notified = true;
             leader.reads.revoke_lease();
             effects.send_early(
                 transfer.target,
-                Message::TimeoutNow { term, last },
+                Message::TimeoutNow {
+                    term,
+                    last: last_index,
+                },
                 early_send_reason,
             );
         }
@@ -115,7 +121,7 @@ impl Raft {
     }
 
     /// Campaigns at the leader's request. The term check has already dropped duplicates and late
-    /// messages. A node whose log lacks the entry `last` ignores the request, because it would lose
+    /// messages. A node whose log lacks the entry `last_index` ignores the request, because it would lose
     /// the election.
     ///
     /// A pre-candidate or unsuccessful candidate knows no leader, but campaigns too: only the
@@ -123,7 +129,7 @@ impl Raft {
     pub(crate) fn on_timeout_now(
         &mut self,
         from: NodeId,
-        last: Index,
+        last_index: Index,
         effects: &mut Effects<Self>,
     ) {
         let is_leader = matches!(self.role, Role::Leader(_));
@@ -132,7 +138,7 @@ impl Raft {
         if !is_leader
             && is_from_leader
             && self.is_voter_in(*index, members)
-            && self.log.last() >= last
+            && self.log.last() >= last_index
         {
             self.reset_election_timeout(effects);
             self.campaign(true, effects);

@@ -163,8 +163,8 @@ fn wait_until_empty(queue: &Processes) {
 fn an_unreported_job_reruns_at_the_next_leader_with_the_same_id() {
     let _cluster_guard = lock_cluster();
     let queue = Processes::start(example("raft", "job_queue"), "failover", 3);
-    let temp = TempDir::new().unwrap();
-    let log_path = temp.path().join("log");
+    let temp_dir = TempDir::new().unwrap();
+    let log_path = temp_dir.path().join("log");
     let job_log = log_path.display();
     let killing_job =
         format!("echo $JOB $EPOCH >> {job_log}; [ $(wc -l < {job_log}) -gt 1 ] || kill -9 $PPID");
@@ -174,15 +174,15 @@ fn an_unreported_job_reruns_at_the_next_leader_with_the_same_id() {
         .unwrap();
     wait_until_empty(&queue);
     let log_contents = fs::read_to_string(&log_path).unwrap();
-    let runs = log_contents
+    let job_runs = log_contents
         .lines()
         .map(|line| line.split_once(' ').unwrap());
-    let runs = runs.map(|(job, epoch)| (job, epoch.parse::<u64>().unwrap()));
-    let runs: Vec<_> = runs.collect();
+    let job_runs = job_runs.map(|(job, epoch)| (job, epoch.parse::<u64>().unwrap()));
+    let job_runs: Vec<_> = job_runs.collect();
     // On a busy machine there may be more leaders, each of which may repeat a job.
-    let (first_run, second_run) = (runs[0], runs[1]);
+    let (first_run, second_run) = (job_runs[0], job_runs[1]);
     assert_eq!((first_run.0, second_run.0), ("1", "1"));
-    assert!(runs.iter().any(|(job, _)| *job == "2"), "{runs:?}");
+    assert!(job_runs.iter().any(|(job, _)| *job == "2"), "{job_runs:?}");
     assert!(
         first_run.1 < second_run.1,
         "a new leader has a higher epoch"
@@ -192,8 +192,8 @@ fn an_unreported_job_reruns_at_the_next_leader_with_the_same_id() {
 
 /// A single-node queue whose output is closed, as after its terminal was closed, and whose input
 /// never ends. Also returns a file for its jobs to write.
-fn start_single_node_queue(temp: &TempDir) -> (Processes, PathBuf) {
-    let (dir, log_path) = (temp.path().join("cluster"), temp.path().join("log"));
+fn start_single_node_queue(temp_dir: &TempDir) -> (Processes, PathBuf) {
+    let (dir, log_path) = (temp_dir.path().join("cluster"), temp_dir.path().join("log"));
     let queue = Processes::new(example("raft", "job_queue"), dir, 1);
     let (reader, writer) = pipe().unwrap();
     drop(reader);
@@ -209,8 +209,8 @@ fn start_single_node_queue(temp: &TempDir) -> (Processes, PathBuf) {
 #[test]
 fn a_job_that_fails_or_is_killed_runs_again_also_when_its_node_can_print_nothing() {
     let _cluster_guard = lock_cluster();
-    let temp = TempDir::new().unwrap();
-    let (queue, log_path) = start_single_node_queue(&temp);
+    let temp_dir = TempDir::new().unwrap();
+    let (queue, log_path) = start_single_node_queue(&temp_dir);
     let job_log = log_path.display();
     for failure_command in ["exit 1", "kill -9 $$"] {
         let job = format!(
@@ -226,8 +226,8 @@ fn a_job_that_fails_or_is_killed_runs_again_also_when_its_node_can_print_nothing
 #[test]
 fn jobs_that_read_stdin_or_are_dropped_do_not_block_the_queue() {
     let _cluster_guard = lock_cluster();
-    let temp = TempDir::new().unwrap();
-    let (queue, log_path) = start_single_node_queue(&temp);
+    let temp_dir = TempDir::new().unwrap();
+    let (queue, log_path) = start_single_node_queue(&temp_dir);
     let last_job = format!("echo $JOB >> {}", log_path.display());
     for job in ["cat", "false", last_job.as_str()] {
         queue.ask(&["add", job]).unwrap();
@@ -242,8 +242,8 @@ fn jobs_that_read_stdin_or_are_dropped_do_not_block_the_queue() {
 #[test]
 fn job_ids_after_a_raise_exceed_those_of_earlier_clusters() {
     let _cluster_guard = lock_cluster();
-    let temp = TempDir::new().unwrap();
-    let (queue, log_path) = start_single_node_queue(&temp);
+    let temp_dir = TempDir::new().unwrap();
+    let (queue, log_path) = start_single_node_queue(&temp_dir);
     queue.ask(&["add", "true"]).unwrap();
     assert_eq!(queue.ask(&["raise"]), Ok(String::new()));
     let job = format!("echo $JOB >> {}", log_path.display());
@@ -294,8 +294,8 @@ fn request_with_retry(address: SocketAddr, method: &str, body: &str) -> (u16, St
 #[test]
 fn a_store_responds_over_http_at_every_node_while_others_are_killed() {
     let _cluster_guard = lock_cluster();
-    let temp = TempDir::new().unwrap();
-    let dir = temp.path().join("cluster");
+    let temp_dir = TempDir::new().unwrap();
+    let dir = temp_dir.path().join("cluster");
     let store = Processes::new(example("raft", "http_store"), dir, 3);
     let addresses: [SocketAddr; 3] = free_addresses(3).try_into().unwrap();
     let start_node = |node_index: usize| {
@@ -365,8 +365,8 @@ fn a_store_responds_over_http_at_every_node_while_others_are_killed() {
 #[test]
 fn a_store_completes_requests_in_flight_on_sigterm() {
     let _cluster_guard = lock_cluster();
-    let temp = TempDir::new().unwrap();
-    let dir = temp.path().join("cluster");
+    let temp_dir = TempDir::new().unwrap();
+    let dir = temp_dir.path().join("cluster");
     let store = Processes::new(example("raft", "http_store"), dir, 1);
     let address = free_addresses(1)[0];
     let node = store.listen(&["run", "1", &address.to_string()]);
@@ -392,9 +392,13 @@ fn a_store_completes_requests_in_flight_on_sigterm() {
 }
 
 /// Repeats a client command until its output is accepted.
-fn run_client_until(store: &Processes, args: &[&str], accept: impl Fn(&str) -> bool) -> String {
+fn run_client_until(
+    store: &Processes,
+    args: &[&str],
+    is_expected: impl Fn(&str) -> bool,
+) -> String {
     block_retrying(Duration::from_secs(120), || match store.ask(args) {
-        Ok(output) if accept(&output) => Ok(output),
+        Ok(output) if is_expected(&output) => Ok(output),
         other => Err(other),
     })
 }
@@ -402,8 +406,8 @@ fn run_client_until(store: &Processes, args: &[&str], accept: impl Fn(&str) -> b
 #[test]
 fn a_store_over_tcp_survives_kills_and_a_lagging_node_catches_up_by_snapshot() {
     let _cluster_guard = lock_cluster();
-    let temp = TempDir::new().unwrap();
-    let dir = temp.path().join("cluster");
+    let temp_dir = TempDir::new().unwrap();
+    let dir = temp_dir.path().join("cluster");
     let store = Processes::new(example("raft", "over_tcp"), dir.clone(), 3);
     store.ask(&["init"]).unwrap();
     assert!(store.ask(&["init"]).is_err(), "a cluster is created once");

@@ -92,7 +92,7 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
         ["list", prefix] => return list(&mut connect(&cluster).await?, prefix).await,
         ["watch", prefix] => return watch(&mut connect(&cluster).await?, prefix).await,
         ["grant", seconds] => Operation::Grant {
-            ttl: milliseconds(seconds)?,
+            ttl: parse_lease_ms(seconds)?,
         },
         ["keep", lease] => Operation::KeepAlive {
             lease: lease.parse()?,
@@ -106,7 +106,7 @@ async fn connect(cluster: &ClusterDir) -> Result<Session, Box<dyn Error>> {
     Ok(cluster.client()?.session(TIMEOUT).await?)
 }
 
-fn milliseconds(seconds: &str) -> Result<u64, Box<dyn Error>> {
+fn parse_lease_ms(seconds: &str) -> Result<u64, Box<dyn Error>> {
     let seconds_max = u64::MAX / 1000;
     match seconds.parse::<u64>() {
         Ok(seconds) if seconds <= seconds_max => Ok(seconds * 1000),

@@ -207,7 +207,7 @@ pub(crate) struct Store {
     /// Revision of the latest change.
     revision: u64,
     /// `history` contains every change after this revision.
-    forgotten: u64,
+    compacted_revision: u64,
     entries: BTreeMap<Bytes, Entry>,
     leases: BTreeMap<u64, Lease>,
     history: VecDeque<Change>,
@@ -238,7 +238,7 @@ impl Store {
             && let Some(oldest) = self.history.pop_front()
         {
             self.history_bytes -= oldest.bytes();
-            self.forgotten = oldest.revision;
+            self.compacted_revision = oldest.revision;
         }
     }
 
@@ -339,14 +339,14 @@ impl Store {
     fn page(&self, prefix: &Bytes, after_key: Option<&Bytes>) -> Outcome {
         let after_key = after_key.filter(|after_key| *after_key >= prefix);
         let start_bound = after_key.map_or(Bound::Included(prefix), Bound::Excluded);
-        let matching = self
+        let matching_entries = self
             .entries
             .range::<Bytes, _>((start_bound, Bound::Unbounded));
-        let matching = matching.take_while(|(key, _)| key.starts_with(prefix));
-        let (mut entries, mut bytes) = (Vec::new(), 0);
-        for (key, entry) in matching {
-            bytes += key.len() + entry.value.len() + ENTRY_OVERHEAD_BYTES;
-            if bytes > PAGE_BYTES && !entries.is_empty() {
+        let matching_entries = matching_entries.take_while(|(key, _)| key.starts_with(prefix));
+        let (mut entries, mut page_bytes) = (Vec::new(), 0);
+        for (key, entry) in matching_entries {
+            page_bytes += key.len() + entry.value.len() + ENTRY_OVERHEAD_BYTES;
+            if page_bytes > PAGE_BYTES && !entries.is_empty() {
                 let is_last = false;
                 return Outcome::Page { entries, is_last };
             }
@@ -374,9 +374,11 @@ impl Store {
                     .collect(),
             },
             Operation::Page { prefix, after } => self.page(prefix, after.as_ref()),
-            Operation::Watch { after, .. } if *after < self.forgotten => Outcome::Forgotten {
-                revision: self.revision,
-            },
+            Operation::Watch { after, .. } if *after < self.compacted_revision => {
+                Outcome::Forgotten {
+                    revision: self.revision,
+                }
+            }
             Operation::Watch { prefix, after } => {
                 let first_index = self
                     .history
@@ -423,10 +425,10 @@ impl Store {
                 Outcome::Lease { lease: revision }
             }
             Operation::KeepAlive { lease } => {
-                let Some(entry) = self.leases.get_mut(&lease) else {
+                let Some(lease_state) = self.leases.get_mut(&lease) else {
                     return Outcome::Missing {};
                 };
-                entry.expires_at = NEVER;
+                lease_state.expires_at = NEVER;
                 Outcome::Lease { lease }
             }
             Operation::EarlierGrant { ttl } => {
@@ -436,10 +438,10 @@ impl Store {
             }
             Operation::EarlierKeepAlive { lease } => {
                 let now = self.now();
-                let Some(entry) = self.leases.get_mut(&lease) else {
+                let Some(lease_state) = self.leases.get_mut(&lease) else {
                     return Outcome::Missing {};
                 };
-                entry.expires_at = now.saturating_add(entry.ttl);
+                lease_state.expires_at = now.saturating_add(lease_state.ttl);
                 Outcome::Lease { lease }
             }
             Operation::Tick { tick } => self.tick(revision, tick),
@@ -459,7 +461,7 @@ enum Piece {
     Head {
         clock: LogClock,
         revision: u64,
-        forgotten: u64,
+        compacted_revision: u64,
     },
     Lease {
         id: u64,
@@ -481,7 +483,7 @@ enum Piece {
 
 codec! {
     Piece version 1 {
-        1 since 1 Bulk => Head { clock, revision, forgotten },
+        1 since 1 Bulk => Head { clock, revision, compacted_revision },
         2 since 1 Bulk => Lease { id, ttl, ends },
         3 since 1 Bulk => Entry { key, value, revision, lease },
         4 since 1 Bulk => Change { revision, key, value },
@@ -526,7 +528,7 @@ impl StateMachine for Store {
         let Self {
             clock,
             revision,
-            forgotten,
+            compacted_revision,
             entries,
             leases,
             history,
@@ -535,7 +537,7 @@ impl StateMachine for Store {
         let head = Piece::Head {
             clock,
             revision,
-            forgotten,
+            compacted_revision,
         };
         let leases = leases.into_iter().map(|(id, lease)| Piece::Lease {
             id,
@@ -564,8 +566,11 @@ impl StateMachine for Store {
                 Piece::Head {
                     clock,
                     revision,
-                    forgotten,
-                } => (self.clock, self.revision, self.forgotten) = (clock, revision, forgotten),
+                    compacted_revision,
+                } => {
+                    (self.clock, self.revision, self.compacted_revision) =
+                        (clock, revision, compacted_revision)
+                }
                 Piece::Lease { id, ttl, ends } => {
                     self.leases.insert(
                         id,

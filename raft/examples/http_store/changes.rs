@@ -27,7 +27,7 @@ pub(super) struct Changes {
     applied: ReplicaWatch,
     /// Changes when the node is told to stop.
     pub(super) stopping: watch::Receiver<()>,
-    waiters: Arc<Semaphore>,
+    waiter_permits: Arc<Semaphore>,
     rejected_count: Arc<AtomicU64>,
 }
 
@@ -40,14 +40,14 @@ impl Changes {
         Self {
             applied,
             stopping,
-            waiters: Arc::new(Semaphore::new(waiters_max)),
+            waiter_permits: Arc::new(Semaphore::new(waiters_max)),
             rejected_count: Arc::default(),
         }
     }
 
     /// Never queues: a queued request would hold its connection just like a waiting one.
     fn admit(&self) -> Result<SemaphorePermit<'_>, TooManyWaiters> {
-        self.waiters.try_acquire().map_err(|_| {
+        self.waiter_permits.try_acquire().map_err(|_| {
             let rejected_total = self.rejected_count.fetch_add(1, Relaxed) + 1;
             // Log ever more rarely, so that an overload does not fill the disk.
             if rejected_total.is_power_of_two() {
@@ -63,7 +63,7 @@ impl Changes {
     /// Every command wakes all requests that wait here, and each of them asks the group once.
     pub(super) async fn read(
         &self,
-        group: &Group,
+        group_client: &Group,
         key: &str,
         after_version: Option<u64>,
     ) -> Result<Reply, Failure> {
@@ -74,9 +74,9 @@ impl Changes {
             // Read before the query: a change that the response lacks is in a later entry.
             let applied_before_read = self.applied.progress().applied;
             let key = key.to_owned();
-            let entry = group.read(&Get { key }).await?;
-            if after_version != Some(entry.version) {
-                return Ok(entry);
+            let reply = group_client.read(&Get { key }).await?;
+            if after_version != Some(reply.version) {
+                return Ok(reply);
             }
             if permit.is_none() {
                 permit = Some(self.admit()?);
@@ -87,7 +87,7 @@ impl Changes {
                 () = sleep_until(deadline) => false,
             };
             if !should_continue {
-                return Ok(entry);
+                return Ok(reply);
             }
         }
     }

@@ -28,7 +28,7 @@ type Rejection = (StatusCode, String);
 
 /// Any node serves any request, by calling the group.
 pub(super) async fn respond<B>(
-    group: &Group,
+    group_client: &Group,
     changes: &Changes,
     request: Request<B>,
 ) -> Response<String>
@@ -37,8 +37,8 @@ where
 {
     let (head, body) = request.into_parts();
     let result = match head.method {
-        Method::GET | Method::HEAD => read(group, changes, &head).await,
-        Method::PUT | Method::DELETE => write(group, &head, body).await,
+        Method::GET | Method::HEAD => read(group_client, changes, &head).await,
+        Method::PUT | Method::DELETE => write(group_client, &head, body).await,
         ref method => {
             let text = format!("{method} is not supported\n");
             let rejection = response((StatusCode::METHOD_NOT_ALLOWED, text));
@@ -53,7 +53,7 @@ where
 }
 
 async fn read(
-    group: &Group,
+    group_client: &Group,
     changes: &Changes,
     head: &Parts,
 ) -> Result<Response<String>, Rejection> {
@@ -62,11 +62,11 @@ async fn read(
         let version = query
             .strip_prefix("after=")
             .and_then(|text| text.parse().ok());
-        let expected = "the only parameter is `after`, a version that was read before";
-        version.ok_or_else(|| bad_request(expected))
+        let usage_hint = "the only parameter is `after`, a version that was read before";
+        version.ok_or_else(|| bad_request(usage_hint))
     });
     let read_result = match changes
-        .read(group, &key(head), after_version.transpose()?)
+        .read(group_client, &key(head), after_version.transpose()?)
         .await
     {
         Ok(read_result) => read_result,
@@ -90,7 +90,11 @@ async fn read(
     Ok(with_version(result, read_result.version))
 }
 
-async fn write<B>(group: &Group, head: &Parts, body: B) -> Result<Response<String>, Rejection>
+async fn write<B>(
+    group_client: &Group,
+    head: &Parts,
+    body: B,
+) -> Result<Response<String>, Rejection>
 where
     B: Body<Data = Bytes, Error: Into<Failure>>,
 {
@@ -105,7 +109,7 @@ where
     if head.method == Method::DELETE && !value.is_empty() {
         return Err(bad_request("DELETE takes no content"));
     }
-    let reply = execute(group, head, &value, &condition).await?;
+    let reply = execute(group_client, head, &value, &condition).await?;
     let no_content = response((StatusCode::NO_CONTENT, String::new()));
     Ok(match reply.version {
         0 => no_content,
@@ -115,13 +119,13 @@ where
 
 /// Writes or deletes the key in the spelling under which it is stored.
 async fn execute(
-    group: &Group,
+    group_client: &Group,
     head: &Parts,
     value: &str,
     condition: &Condition,
 ) -> Result<Reply, Rejection> {
     loop {
-        let read_result = group.read(&Get { key: key(head) }).await;
+        let read_result = group_client.read(&Get { key: key(head) }).await;
         let read_result = read_result.map_err(|error| failure(&Method::GET, &error.into()))?;
         condition
             .check(read_result.version)
@@ -147,7 +151,7 @@ async fn execute(
             },
             _ => Command::Delete { key, condition },
         };
-        match group.call(&command).await {
+        match group_client.call(&command).await {
             Ok(reply) if !reply.is_rejected => return Ok(reply),
             Ok(_) if has_old_spelling => {}
             Ok(_) => return Err(precondition_failed()),

@@ -142,7 +142,7 @@ impl Application for Store {
             reply.is_rejected = true;
             return reply;
         }
-        self.index(key, matches!(command, Command::Put { .. }));
+        self.update_spelling_index(key, matches!(command, Command::Put { .. }));
         self.version += 1;
         let version = self.version;
         match command {
@@ -168,8 +168,13 @@ impl Application for Store {
 }
 
 /// Serves up to `connections_max` connections, each in its own task, which drops its `changes` when it ends.
-async fn serve(listener: TcpListener, connections_max: usize, group: Group, changes: Changes) {
-    let slots = Arc::new(Semaphore::new(connections_max));
+async fn serve(
+    listener: TcpListener,
+    connections_max: usize,
+    group_client: Group,
+    changes: Changes,
+) {
+    let connection_slots = Arc::new(Semaphore::new(connections_max));
     let (is_full_tx, is_full) = watch::channel(false);
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -178,10 +183,11 @@ async fn serve(listener: TcpListener, connections_max: usize, group: Group, chan
             continue;
         };
         // Idle connections must not keep a new client out: ask them to close until a slot is free.
-        is_full_tx.send_replace(slots.available_permits() == 0);
-        let slot = Arc::clone(&slots).acquire_owned().await;
+        is_full_tx.send_replace(connection_slots.available_permits() == 0);
+        let slot = Arc::clone(&connection_slots).acquire_owned().await;
         is_full_tx.send_replace(false);
-        let (group, changes, mut is_full) = (group.clone(), changes.clone(), is_full.clone());
+        let (group_client, changes, mut is_full) =
+            (group_client.clone(), changes.clone(), is_full.clone());
         tokio::spawn(async move {
             let mut stopping = changes.stopping.clone();
             let must_close = async {
@@ -197,7 +203,7 @@ async fn serve(listener: TcpListener, connections_max: usize, group: Group, chan
             let (read_half, write_half) = stream.into_split();
             let stream = TokioIo::new(tokio::io::join(read_half, TimeoutWriter::new(write_half)));
             let service = service_fn(|request| {
-                let response = handler::respond(&group, &changes, request);
+                let response = handler::respond(&group_client, &changes, request);
                 async { Ok::<_, Infallible>(response.await) }
             });
             let mut http = http1::Builder::new();
@@ -237,12 +243,12 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
     let mut node = cluster
         .start::<Raft, _>(node, Typed(Store::default()))
         .await?;
-    let group = cluster.client()?.typed(Duration::from_secs(10));
+    let group_client = cluster.client()?.typed(Duration::from_secs(10));
     let listener = TcpListener::bind(http_address).await;
     let listener = listener.map_err(|error| format!("cannot listen at {http_address}: {error}"))?;
     let (stop_tx, stopping) = watch::channel(());
     let changes = Changes::new(node.watch().clone(), stopping, WAITERS_MAX);
-    let server_task = tokio::spawn(serve(listener, CONNECTIONS_MAX, group, changes));
+    let server_task = tokio::spawn(serve(listener, CONNECTIONS_MAX, group_client, changes));
     tokio::select! {
         node_result = node.wait() => return Ok(node_result?),
         _ = terminate.recv() => {}

@@ -55,7 +55,7 @@ impl Store {
     }
 
     /// Updates the index, if it has been built, for a key that is written or deleted.
-    pub(super) fn index(&mut self, key: &str, exists: bool) {
+    pub(super) fn update_spelling_index(&mut self, key: &str, exists: bool) {
         if let Some(index) = self.old_spellings.get_mut()
             && let Some(entry) = index_entry(key)
         {

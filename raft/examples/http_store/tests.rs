@@ -60,7 +60,7 @@ fn command_with_a_field_from_a_later_version_is_rejected() {
     let put = typed::command::<LaterStore>(&put).expect("it can be written");
     let mut replica = Typed(Store::default());
     let response = typed::reply::<Store>(&replica.apply(Index(1), &put));
-    assert!(matches!(response, Err(TypedError::Refused(why)) if why.contains("expires")));
+    assert!(matches!(response, Err(TypedError::Refused(reason)) if reason.contains("expires")));
     assert!(replica.0.entries.is_empty());
 }
 
@@ -82,10 +82,10 @@ async fn connection_is_closed_for_a_stalled_reader_but_not_for_a_slow_one() {
     );
 }
 
-async fn put(group: &Group, value: &str) {
+async fn put(group_client: &Group, value: &str) {
     let (key, value) = ("a".to_owned(), value.to_owned());
     let condition = Condition::default();
-    let put = group.call(&Command::Put {
+    let put = group_client.call(&Command::Put {
         key,
         value,
         condition,
@@ -97,27 +97,30 @@ async fn put(group: &Group, value: &str) {
 async fn waiting_request_survives_a_failover_and_ends_on_shutdown() {
     let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| Typed(Store::default())).await;
     let client = cluster.dir().client().expect("the directory exists");
-    let group = client.typed(Duration::from_secs(60));
-    put(&group, "old").await;
+    let group_client = client.typed(Duration::from_secs(60));
+    put(&group_client, "old").await;
     let leader = cluster.leader().await;
     let follower = NodeId(leader.0 % 3 + 1);
     let (stop_tx, stopping) = watch::channel(());
     let replica_watch = cluster.node(follower).watch().clone();
     let changes = Changes::new(replica_watch, stopping, WAITERS_MAX);
-    let old_entry = changes.read(&group, "a", None).await.expect("it is read");
+    let old_entry = changes
+        .read(&group_client, "a", None)
+        .await
+        .expect("it is read");
     assert_eq!((old_entry.version, &*old_entry.value), (1, "old"));
 
-    let mut waiting_read = pin!(changes.read(&group, "a", Some(1)));
+    let mut waiting_read = pin!(changes.read(&group_client, "a", Some(1)));
     tokio::select! {
         _ = waiting_read.as_mut() => panic!("nothing has changed"),
         () = cluster.stop(leader) => {}
     }
-    let (new_entry, ()) = tokio::join!(waiting_read, put(&group, "new"));
+    let (new_entry, ()) = tokio::join!(waiting_read, put(&group_client, "new"));
     let new_entry = new_entry.expect("it is read");
     assert_eq!((new_entry.version, &*new_entry.value), (2, "new"));
 
     stop_tx.send_replace(());
-    let last_entry = timeout(WAIT_TIMEOUT / 2, changes.read(&group, "a", Some(2))).await;
+    let last_entry = timeout(WAIT_TIMEOUT / 2, changes.read(&group_client, "a", Some(2))).await;
     let last_entry = last_entry.expect("it waits no longer").expect("it is read");
     assert_eq!(last_entry.version, 2);
 }
@@ -191,7 +194,7 @@ fn entity_tags_are_compared_as_rfc_9110_says() {
 /// A store of one node behind its HTTP server.
 struct Server {
     address: SocketAddr,
-    group: Group,
+    group_client: Group,
     _stop: watch::Sender<()>,
     _cluster: TestCluster<Raft, Typed<Store>>,
 }
@@ -201,8 +204,8 @@ impl Server {
     async fn start(connections_max: usize, waiters_max: usize) -> Self {
         let cluster = TestCluster::<Raft, _>::start(1, |_, _| Typed(Store::default())).await;
         let client = cluster.dir().client().unwrap();
-        let group = client.typed(Duration::from_secs(60));
-        put(&group, "old").await;
+        let group_client = client.typed(Duration::from_secs(60));
+        put(&group_client, "old").await;
         let (stop_tx, stopping) = watch::channel(());
         let changes = Changes::new(
             cluster.node(NodeId(1)).watch().clone(),
@@ -211,10 +214,15 @@ impl Server {
         );
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        tokio::spawn(serve(listener, connections_max, group.clone(), changes));
+        tokio::spawn(serve(
+            listener,
+            connections_max,
+            group_client.clone(),
+            changes,
+        ));
         Self {
             address,
-            group,
+            group_client,
             _stop: stop_tx,
             _cluster: cluster,
         }
@@ -249,7 +257,7 @@ fn status(response: &str) -> u16 {
 async fn a_condition_that_is_false_or_not_understood_changes_nothing() {
     let server = Server::start(CONNECTIONS_MAX, WAITERS_MAX).await;
     let date_header = "if-unmodified-since: Sun, 06 Nov 1994 08:49:37 GMT";
-    for (request, header, body, expected) in [
+    for (request, header, body, expected_status) in [
         ("PUT /a", "if-match: \"2\"", "stale", 412),
         ("PUT /a", "if-none-match: *", "stale", 412),
         ("PUT /b", "if-match: *", "stale", 412),
@@ -269,7 +277,7 @@ async fn a_condition_that_is_false_or_not_understood_changes_nothing() {
         ("HEAD /a", "", "", 200),
     ] {
         let response = server.send(request, header, body).await;
-        assert_eq!(status(&response), expected, "{request} {header}");
+        assert_eq!(status(&response), expected_status, "{request} {header}");
     }
     let get_response = server.send("GET /a", "", "").await;
     assert!(
@@ -325,10 +333,10 @@ async fn spellings_of_a_path_name_one_key_and_hide_no_stored_value() {
             value: key.into(),
             condition: Condition::default(),
         };
-        server.group.call(&put).await.unwrap();
+        server.group_client.call(&put).await.unwrap();
         assert_eq!(status(&server.send("GET /missing", "", "").await), 404);
     }
-    for (request, header, text, expected) in [
+    for (request, header, text, expected_status) in [
         ("PUT /caf%c3%a9", "", "<html>", 204),
         ("GET /caf%C3%A9", "", "<html>", 200),
         ("GET /caf%25C3%25A9", "", "", 404),
@@ -351,7 +359,7 @@ async fn spellings_of_a_path_name_one_key_and_hide_no_stored_value() {
         let response = server
             .send(request, header, if is_read { "" } else { text })
             .await;
-        assert_eq!(status(&response), expected, "{request}");
+        assert_eq!(status(&response), expected_status, "{request}");
         if is_read {
             assert!(response.ends_with(&format!("\n{text}")), "{response}");
             assert!(response.contains("content-type: text/plain"), "{response}");

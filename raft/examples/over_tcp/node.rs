@@ -186,7 +186,7 @@ impl Server {
     fn status(&self) -> Option<String> {
         let log = self.watch.status().log?;
         let (commit, compacted) = (log.commit.0, log.base.0);
-        let received_count = self.transfers.received.load(Relaxed);
+        let received_count = self.transfers.received_count.load(Relaxed);
         Some(format!(
             "role {:?}\ncommit {commit}\ncompacted {compacted}\nsnapshots_received {received_count}",
             log.role

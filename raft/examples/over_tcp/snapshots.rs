@@ -29,14 +29,14 @@ use tokio::{
 
 const CHUNK_BYTES: usize = 64 << 10;
 /// How long a receiver has to acknowledge a snapshot through Raft before it is sent again.
-const ACKNOWLEDGE_WITHIN: Duration = Duration::from_secs(2);
+const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Keeper(pub(crate) Arc<Transfers>);
 
 pub(crate) struct Transfers {
     pub(crate) reports: SnapshotReports,
     /// The number of snapshots received since the node started.
-    pub(crate) received: AtomicU64,
+    pub(crate) received_count: AtomicU64,
     store: SnapshotStore,
     cluster: ClusterId,
     node: NodeId,
@@ -81,7 +81,7 @@ impl SnapshotKeeper for Keeper {
             }
             // Report `Failed` even after a success, because the peer may have crashed or ignored the
             // snapshot. Raft disregards the report if the peer has acknowledged it by then.
-            sleep(ACKNOWLEDGE_WITHIN).await;
+            sleep(ACKNOWLEDGEMENT_TIMEOUT).await;
             transfers.sends_in_progress.lock().await.remove(&(peer, id));
             transfers.reports.tell(SnapshotReport::Failed { peer, id });
         });
@@ -112,7 +112,7 @@ impl Transfers {
     ) -> Self {
         Self {
             reports: SnapshotReports::default(),
-            received: AtomicU64::new(0),
+            received_count: AtomicU64::new(0),
             store,
             cluster,
             node,
@@ -150,20 +150,20 @@ impl Transfers {
         let _receive_guard = self.receive_lock.lock().await;
         // `None` means that an earlier transfer has stored this snapshot.
         if let Some(mut file) = block_in_place(|| self.store.receive(&manifest))? {
-            if let Err(error) = self.fill(&mut file, connection, from).await {
+            if let Err(error) = self.receive_chunks(&mut file, connection, from).await {
                 block_in_place(|| self.store.discard(file));
                 return Err(error);
             }
             block_in_place(|| self.store.finish(file))?;
         }
         // Report the snapshot only now that it is verified and durable: Raft then drops its log.
-        self.received.fetch_add(1, Relaxed);
+        self.received_count.fetch_add(1, Relaxed);
         self.reports
             .tell(SnapshotReport::Received { from, manifest });
         Ok(())
     }
 
-    async fn fill(
+    async fn receive_chunks(
         &self,
         file: &mut Incoming,
         mut connection: Connection,
@@ -178,8 +178,11 @@ impl Transfers {
     }
 
     /// Tells Raft that a long transfer is still alive.
-    fn report_progress(&self, peer: NodeId, id: SnapshotId, bytes: u64) {
-        self.reports
-            .tell(SnapshotReport::Progress { peer, id, bytes });
+    fn report_progress(&self, peer: NodeId, id: SnapshotId, transferred_bytes: u64) {
+        self.reports.tell(SnapshotReport::Progress {
+            peer,
+            id,
+            bytes: transferred_bytes,
+        });
     }
 }

@@ -15,7 +15,7 @@ use tokio::{sync::mpsc, time::sleep};
 /// Batches that may wait for one peer. Further batches are dropped, and Raft retransmits.
 const QUEUED_BATCHES_MAX: usize = 256;
 /// Below the election timeout, so that a restarted node soon hears from its leader.
-const RECONNECT_AFTER: Duration = Duration::from_millis(50);
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
 pub(crate) struct Tcp(BTreeMap<NodeId, Peer>);
 
@@ -66,7 +66,7 @@ async fn send(address: SocketAddr, hello: Request, mut batches: mpsc::Receiver<V
             continue;
         }
         connection = None;
-        sleep(RECONNECT_AFTER).await;
+        sleep(RECONNECT_DELAY).await;
         // The queued messages would be stale when the peer returns.
         while batches.try_recv().is_ok() {}
     }
@@ -79,9 +79,9 @@ pub(crate) async fn receive(
     inbox: &Inbox<Message>,
 ) -> Result<(), Failure> {
     loop {
-        let (message, bytes) = connection.receive().await?;
+        let (message, message_bytes) = connection.receive().await?;
         // Heartbeats share the connection with log entries. `offer` drops an entry if the inbox is
         // full, whereas `Inbox::receive` would wait and block the heartbeats behind it.
-        inbox.offer(from, message, bytes);
+        inbox.offer(from, message, message_bytes);
     }
 }

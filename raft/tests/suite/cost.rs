@@ -3,9 +3,10 @@
 use crate::story::{cost_of, election_timeout_steps, play};
 use std::collections::BTreeMap;
 
-fn count_by_kind(sent: &[&'static str]) -> BTreeMap<&'static str, usize> {
+fn count_by_kind(sent_kinds: &[&'static str]) -> BTreeMap<&'static str, usize> {
     let mut counts = BTreeMap::new();
-    sent.iter()
+    sent_kinds
+        .iter()
         .for_each(|kind| *counts.entry(*kind).or_default() += 1);
     counts
 }
@@ -16,22 +17,22 @@ const DELIVER_ALL: &str = "deliver all";
 /// One forced write per node.
 #[test]
 fn a_single_command_costs_three_messages_per_follower() {
-    for n in [3, 5, 7] {
-        let script = format!("nodes {n}\nelect a\ndeliver all\npropose a X\nrun 1ms");
+    for node_count in [3, 5, 7] {
+        let script = format!("nodes {node_count}\nelect a\ndeliver all\npropose a X\nrun 1ms");
         let transcript = play(&script);
         let (proposal_messages, leader_writes) = cost_of(&transcript, "propose a X");
         let (later_messages, remote_writes) = cost_of(&transcript, "run 1ms");
-        let followers = n - 1;
+        let follower_count = node_count - 1;
         let expected = [
-            ("Append", followers),
-            ("Appended", followers),
-            ("Commit", followers),
+            ("Append", follower_count),
+            ("Appended", follower_count),
+            ("Commit", follower_count),
         ];
         assert_eq!(
             count_by_kind(&[proposal_messages, later_messages].concat()),
             expected.into()
         );
-        assert_eq!((leader_writes, remote_writes), (1, followers));
+        assert_eq!((leader_writes, remote_writes), (1, follower_count));
     }
 }
 
@@ -54,20 +55,20 @@ fn a_loaded_pipeline_costs_two_messages_per_follower() {
 /// Without a split an election takes a request to every other node, and a vote from it.
 #[test]
 fn an_election_costs_two_messages_per_peer_or_four_with_pre_vote() {
-    for n in [3, 5, 7] {
+    for node_count in [3, 5, 7] {
         for (pre_vote, messages_per_peer) in [("off", 2), ("on", 4)] {
             let script = format!(
-                "nodes {n} pre_vote={pre_vote}\n{}{DELIVER_ALL}",
+                "nodes {node_count} pre_vote={pre_vote}\n{}{DELIVER_ALL}",
                 election_timeout_steps('a')
             );
             let transcript = play(&script);
-            let (mut sent, _) = cost_of(&transcript, "tick Election at a");
-            sent.extend(cost_of(&transcript, DELIVER_ALL).0);
+            let (mut sent_kinds, _) = cost_of(&transcript, "tick Election at a");
+            sent_kinds.extend(cost_of(&transcript, DELIVER_ALL).0);
             let is_vote_message = |kind: &&&str| ["RequestVote", "Vote"].contains(kind);
             assert_eq!(
-                sent.iter().filter(is_vote_message).count(),
-                messages_per_peer * (n - 1),
-                "{sent:?}"
+                sent_kinds.iter().filter(is_vote_message).count(),
+                messages_per_peer * (node_count - 1),
+                "{sent_kinds:?}"
             );
         }
     }
@@ -76,13 +77,14 @@ fn an_election_costs_two_messages_per_peer_or_four_with_pre_vote() {
 /// A read is a round of heartbeats, and writes nothing.
 #[test]
 fn a_read_costs_two_messages_per_follower_and_no_write() {
-    for n in [3, 5, 7] {
-        let script =
-            format!("nodes {n}\nelect a\ndeliver all\nread a\nrun 1ms\nexpect answered at a");
+    for node_count in [3, 5, 7] {
+        let script = format!(
+            "nodes {node_count}\nelect a\ndeliver all\nread a\nrun 1ms\nexpect answered at a"
+        );
         let transcript = play(&script);
         let (requests, leader_writes) = cost_of(&transcript, "read a");
         let (responses, remote_writes) = cost_of(&transcript, "run 1ms");
-        let expected = [("Heard", n - 1), ("Heartbeat", n - 1)];
+        let expected = [("Heard", node_count - 1), ("Heartbeat", node_count - 1)];
         assert_eq!(
             count_by_kind(&[requests, responses].concat()),
             expected.into()

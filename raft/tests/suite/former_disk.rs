@@ -12,14 +12,14 @@ fn start_leader() -> Node {
     config.members.learners.extend(learner);
     let mut node = Node::with_records(config, []);
     node.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
-    for pre in [true, false] {
+    for is_pre_vote in [true, false] {
         let granted = true;
         node.receive(
             3,
             Message::Vote {
                 term: 1,
                 granted,
-                pre,
+                pre: is_pre_vote,
             },
         );
     }
@@ -32,8 +32,8 @@ fn start_leader() -> Node {
 
 /// The first index of each append sent to `peer`.
 fn take_append_indexes(node: &mut Node, peer: u16) -> Vec<Index> {
-    let sent = node.take_sent().into_iter();
-    let appends = sent.filter_map(|(to, message)| match message {
+    let sent_messages = node.take_sent().into_iter();
+    let appends = sent_messages.filter_map(|(to, message)| match message {
         Message::Append { run, .. } if to.0 == peer => Some(run.first()),
         _ => None,
     });
@@ -66,13 +66,17 @@ fn a_voter_that_lost_acknowledged_entries_is_not_sent_them_without_pause() {
     let mut node = leader_with_stale_ack(2);
     receive_conflict(&mut node, 2, 5);
     assert_eq!(take_append_indexes(&mut node, 2), []);
-    let mut sent = Vec::new();
+    let mut sent_indexes = Vec::new();
     for round in 1..=5 {
         node.batch([Input::Timer(Timer::Heartbeat)]);
         node.receive(2, Message::Heard { term: 1, round });
-        sent.extend(take_append_indexes(&mut node, 2));
+        sent_indexes.extend(take_append_indexes(&mut node, 2));
     }
-    assert_eq!(sent.first(), Some(&Index(6)), "it may have been a mistake");
+    assert_eq!(
+        sent_indexes.first(),
+        Some(&Index(6)),
+        "it may have been a mistake"
+    );
 }
 
 #[test]

@@ -17,7 +17,7 @@ const GROUP_COUNT: u16 = 4;
 /// A replica as it was last seen.
 #[derive(Clone, Copy, Default)]
 struct ObservedReplica {
-    crashes: u64,
+    crash_count: u64,
     is_quiescent: bool,
     last_lsn: Lsn,
     synced_lsn: Lsn,
@@ -52,7 +52,7 @@ impl ObservedMachine {
         }
         let replica = self.replicas.entry(group).or_default();
         let protocol = world.protocol(node);
-        replica.crashes += u64::from(protocol.is_none());
+        replica.crash_count += u64::from(protocol.is_none());
         self.has_crashed |= protocol.is_none();
         replica.is_quiescent = protocol.is_some_and(Raft::is_resting);
         let mut last_lsn = replica.synced_lsn;
@@ -69,28 +69,31 @@ impl ObservedMachine {
     /// Called after all events of one instant.
     fn check(&mut self, counts: &mut Counts) {
         let replicas = || self.replicas.values();
-        let crashes: BTreeSet<u64> = replicas().map(|replica| replica.crashes).collect();
-        assert!(crashes.len() <= 1, "a part of a machine has crashed");
+        let crash_counts: BTreeSet<u64> = replicas().map(|replica| replica.crash_count).collect();
+        assert!(crash_counts.len() <= 1, "a part of a machine has crashed");
         let is_durable = |(group, lsn): &(GroupId, Lsn)| *lsn <= self.replicas[group].synced_lsn;
         let durable_count = self
             .unsynced_records
             .iter()
             .take_while(|write| is_durable(write))
             .count();
-        let unsynced = self.unsynced_records.split_off(durable_count);
+        let unsynced_records = self.unsynced_records.split_off(durable_count);
         assert!(
-            !unsynced.iter().any(is_durable),
+            !unsynced_records.iter().any(is_durable),
             "the durable records are not a prefix of the log"
         );
         let quiescent_count = replicas().filter(|replica| replica.is_quiescent).count();
         counts.partly_quiescent +=
             u64::from(0 < quiescent_count && quiescent_count < self.replicas.len());
         if !std::mem::take(&mut self.has_crashed) {
-            self.unsynced_records = unsynced;
+            self.unsynced_records = unsynced_records;
         } else {
             counts.crashes += 1;
-            counts.multi_group_losses +=
-                u64::from(unsynced.iter().any(|lost| lost.0 != unsynced[0].0));
+            counts.multi_group_losses += u64::from(
+                unsynced_records
+                    .iter()
+                    .any(|lost_record| lost_record.0 != unsynced_records[0].0),
+            );
             self.unsynced_records.clear();
         }
     }
@@ -134,9 +137,11 @@ fn a_crash_counts_once_and_tears_no_log_unless_that_is_asked_for() {
     let mut totals = Outcome::default();
     for seed in 0..20 {
         let outcome = simulate(seed, options(&settings)).outcome;
-        let count = |kind| outcome.faults.get(&kind).copied().unwrap_or_default();
+        let fault_count = |kind| outcome.faults.get(&kind).copied().unwrap_or_default();
         // Nodes that are down in the end have not restarted.
-        assert!(count(FaultKind::Lost) <= count(FaultKind::Restart) + outcome.nodes as u64);
+        assert!(
+            fault_count(FaultKind::Lost) <= fault_count(FaultKind::Restart) + outcome.nodes as u64
+        );
         totals.add(&outcome);
     }
     assert!(
@@ -151,7 +156,7 @@ fn a_crash_counts_once_and_tears_no_log_unless_that_is_asked_for() {
 
 #[test]
 fn a_run_is_determined_by_its_seed_with_or_without_tracing() {
-    let run = |seed, trace| {
+    let run_seed = |seed, trace| {
         let settings = Settings {
             trace,
             operations: 40,
@@ -159,9 +164,9 @@ fn a_run_is_determined_by_its_seed_with_or_without_tracing() {
         };
         simulate(seed, options(&settings)).outcome
     };
-    let traced_outcome = run(1, true);
-    assert_eq!(traced_outcome.trace_hash, run(1, false).trace_hash);
-    assert_ne!(traced_outcome.trace_hash, run(2, false).trace_hash);
+    let traced_outcome = run_seed(1, true);
+    assert_eq!(traced_outcome.trace_hash, run_seed(1, false).trace_hash);
+    assert_ne!(traced_outcome.trace_hash, run_seed(2, false).trace_hash);
     assert!(traced_outcome.trace.is_sorted_by_key(|event| event.at));
     let mut lines = traced_outcome.trace.iter().map(ToString::to_string);
     assert!(lines.any(|line| line.ends_with("group 3:")));
@@ -176,10 +181,13 @@ fn planted_bugs_are_found_although_groups_share_their_syncs() {
         PlantedBug::TermAndVoteApart,
         PlantedBug::ShorterAppendTruncates,
     ] {
-        let plant = |options: &mut Options| options.fault = Some(fault);
+        let plant_bug = |options: &mut Options| options.fault = Some(fault);
         let violation = (0..60).find_map(|seed| {
-            let outcome =
-                simulate(seed, options(&Settings::default()).with_adjustment(plant)).outcome;
+            let outcome = simulate(
+                seed,
+                options(&Settings::default()).with_adjustment(plant_bug),
+            )
+            .outcome;
             outcome
                 .violation
                 .filter(|violation| violation.property != "liveness")

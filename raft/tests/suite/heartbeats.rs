@@ -17,9 +17,11 @@ fn hosted_group() -> Group {
 /// Expires the leader's heartbeat timer, and counts the heartbeats.
 fn tick_and_count_heartbeats(group: &mut Group) -> usize {
     group.node(1).batch([Input::Timer(Timer::Heartbeat)]);
-    let mut count = 0;
-    group.settle(|_, message| count += usize::from(matches!(message, Message::Heartbeat { .. })));
-    count
+    let mut heartbeat_count = 0;
+    group.settle(|_, message| {
+        heartbeat_count += usize::from(matches!(message, Message::Heartbeat { .. }))
+    });
+    heartbeat_count
 }
 
 #[test]

@@ -15,8 +15,8 @@ fn grants_vote(node: &mut Node) -> bool {
         transfer: false,
     };
     node.receive(3, request);
-    let mut sent = node.take_sent().into_iter();
-    sent.any(|(_, message)| matches!(message, Message::Vote { granted: true, .. }))
+    let mut sent_messages = node.take_sent().into_iter();
+    sent_messages.any(|(_, message)| matches!(message, Message::Vote { granted: true, .. }))
 }
 
 /// The driver had taken the timer out of its queue before the heartbeat came.

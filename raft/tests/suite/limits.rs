@@ -29,7 +29,7 @@ fn zero_limits_on_appends_in_flight_are_rejected() {
 
 #[test]
 fn a_learner_is_promoted_where_appends_have_no_limit() {
-    let start = |node| {
+    let start_node = |node| {
         let mut config = Config {
             inflight_appends_max: usize::MAX,
             ..config(node, 4)
@@ -38,7 +38,7 @@ fn a_learner_is_promoted_where_appends_have_no_limit() {
         config.members.learners.extend(learner);
         Node::with_records(config, [])
     };
-    let mut group = Group((1..=4).map(start).collect());
+    let mut group = Group((1..=4).map(start_node).collect());
     group.campaign(1);
     group.settle(|_, _| {});
     group.node(1).batch([Input::Request(Request::ChangeMembers {

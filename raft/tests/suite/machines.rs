@@ -24,7 +24,7 @@ use std::{
 #[derive(Clone, Debug, Default)]
 struct Store {
     words: BTreeMap<String, String>,
-    writes: u64,
+    write_count: u64,
     bug: Option<Bug>,
 }
 
@@ -64,14 +64,14 @@ impl Store {
 impl StateMachine for Store {
     fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
         let command = str::from_utf8(command).unwrap();
-        self.writes += 1;
+        self.write_count += 1;
         let (key, value) = command.split_once('=').unwrap();
         self.words.insert(key.into(), value.into());
         if self.words.len() > 5 {
             let evicted_key = self.key_to_evict().unwrap();
             self.words.remove(&evicted_key);
         }
-        format!("write {}", self.writes).into()
+        format!("write {}", self.write_count).into()
     }
 
     fn is_read(&self, body: &[u8]) -> bool {
@@ -94,12 +94,12 @@ impl StateMachine for Store {
         if self.bug == Some(Bug::SnapshotDropsAnEntry) {
             words.pop_last();
         }
-        let writes = match self.bug {
+        let write_count = match self.bug {
             Some(Bug::SnapshotDropsACounter) => 0,
-            _ => self.writes,
+            _ => self.write_count,
         };
         let words = words.into_iter().map(|(k, v)| format!("{k}={v}").into());
-        let mut chunks: Vec<Bytes> = vec![writes.to_string().into()];
+        let mut chunks: Vec<Bytes> = vec![write_count.to_string().into()];
         if self.bug == Some(Bug::HashOrderInSnapshots) {
             #[expect(clippy::disallowed_types, reason = "this is the planted bug")]
             let hashed_words: std::collections::HashSet<Bytes> = words.collect();
@@ -112,8 +112,8 @@ impl StateMachine for Store {
 
     fn restore(&mut self, mut chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
         let text = |chunk: Bytes| String::from_utf8(chunk.into()).map_err(|_| "no text");
-        let writes = text(chunks.next().ok_or("no counter")?)?;
-        self.writes = writes.parse().map_err(|_| "no number")?;
+        let write_count = text(chunks.next().ok_or("no counter")?)?;
+        self.write_count = write_count.parse().map_err(|_| "no number")?;
         self.words.clear();
         for chunk in chunks {
             let chunk = text(chunk)?;
@@ -348,11 +348,11 @@ fn a_failure_names_the_seed_and_the_smallest_run() {
 /// Minimising begins with the same run again, and ends with one.
 #[test]
 fn a_failure_that_does_not_repeat_is_not_called_minimal() {
-    for failing_runs in [1, 2] {
-        let runs = Cell::new(0);
+    for failing_run_count in [1, 2] {
+        let run_count = Cell::new(0);
         let begin_run = move || {
-            runs.set(runs.get() + 1);
-            let bug = (runs.get() <= failing_runs).then_some(Bug::PanicsAtQueries);
+            run_count.set(run_count.get() + 1);
+            let bug = (run_count.get() <= failing_run_count).then_some(Bug::PanicsAtQueries);
             move |_| Store {
                 bug,
                 ..Store::default()

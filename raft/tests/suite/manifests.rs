@@ -21,8 +21,8 @@ fn a_snapshot_with_a_wrong_epoch_costs_no_entry_at_a_restart() {
         (status_before.base, status_before.last),
         (Index(2), Index(4))
     );
-    let restarted = Node::start(config(1, 1), node.disk).expect("a legal disk");
-    assert_eq!(restarted.protocol.status().last, status_before.last);
+    let restarted_node = Node::start(config(1, 1), node.disk).expect("a legal disk");
+    assert_eq!(restarted_node.protocol.status().last, status_before.last);
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn a_snapshot_of_a_group_without_voters_is_rejected() {
         round: 1,
     };
     node.receive(1, heartbeat);
-    for (members, expected_last) in [(Membership::default(), 0), (config(2, 3).members, 5)] {
+    for (members, expected_last_index) in [(Membership::default(), 0), (config(2, 3).members, 5)] {
         let manifest = Manifest {
             id: SnapshotId(1),
             index: Index(5),
@@ -47,6 +47,6 @@ fn a_snapshot_of_a_group_without_voters_is_rejected() {
             from: NodeId(1),
             manifest: Box::new(manifest),
         })]);
-        assert_eq!(node.protocol.status().last, Index(expected_last));
+        assert_eq!(node.protocol.status().last, Index(expected_last_index));
     }
 }

@@ -10,9 +10,10 @@ use raft::{Config, Message, Record, Role, Timer};
 
 /// Asks for a change. Returns whether the node has appended it.
 fn try_change_members(node: &mut Node, changes: &[MemberChange]) -> bool {
-    let (token, changes, last_before) = (Token(1), changes.to_vec(), node.protocol.status().last);
+    let (token, changes, last_index_before) =
+        (Token(1), changes.to_vec(), node.protocol.status().last);
     node.batch([Input::Request(Request::ChangeMembers { token, changes })]);
-    node.protocol.status().last > last_before
+    node.protocol.status().last > last_index_before
 }
 
 fn add_learner(node: u16) -> MemberChange {
@@ -25,14 +26,14 @@ fn add_learner(node: u16) -> MemberChange {
 
 #[test]
 fn only_a_change_of_voters_needs_a_quorum_that_keeps_up() {
-    let start = |node| {
+    let start_node = |node| {
         let config = Config {
             check_quorum: false,
             ..config(node, 3)
         };
         Node::with_records(config, [])
     };
-    let mut group = Group((1..=3).map(start).collect());
+    let mut group = Group((1..=3).map(start_node).collect());
     group.campaign(1);
     group.settle(|_, _| {});
     let leader = group.node(1);
@@ -53,22 +54,32 @@ fn a_learner_that_has_responded_but_holds_no_entry_is_not_promoted() {
     let mut leader = Node::with_records(config, []);
     leader.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
     let (term, granted) = (1, true);
-    for pre in [true, false] {
-        leader.receive(2, Message::Vote { term, granted, pre });
+    for is_pre_vote in [true, false] {
+        leader.receive(
+            2,
+            Message::Vote {
+                term,
+                granted,
+                pre: is_pre_vote,
+            },
+        );
     }
-    let last = leader.protocol.status().last;
+    let last_index = leader.protocol.status().last;
     leader.receive(
         2,
         Message::Appended {
             term,
-            matched: last,
+            matched: last_index,
         },
     );
     let mut is_promoted_at = |matched| {
         leader.receive(3, Message::Appended { term, matched });
         try_change_members(&mut leader, &[MemberChange::Promote(NodeId(3))])
     };
-    assert_eq!([Index::ZERO, last].map(&mut is_promoted_at), [false, true]);
+    assert_eq!(
+        [Index::ZERO, last_index].map(&mut is_promoted_at),
+        [false, true]
+    );
 }
 
 #[test]
@@ -126,17 +137,18 @@ fn a_removed_voter_campaigns_until_it_knows_its_removal_as_committed() {
 
 #[test]
 fn only_a_candidate_that_lacks_a_committed_removal_is_notified() {
-    let reports_removal = |mut node: Node, last: u64| {
+    let reports_removal = |mut node: Node, last_index_and_term: u64| {
         let request = Message::RequestVote {
             term: 2,
-            last: Index(last),
-            last_term: last,
+            last: Index(last_index_and_term),
+            last_term: last_index_and_term,
             pre: true,
             transfer: false,
         };
         node.receive(3, request);
-        let sent = node.take_sent();
-        sent.iter()
+        let sent_messages = node.take_sent();
+        sent_messages
+            .iter()
             .any(|envelope| matches!(envelope.1, Message::Removed { .. }))
     };
     assert!(reports_removal(node_with_removal_entry(1, true), 0));

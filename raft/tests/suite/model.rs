@@ -35,7 +35,10 @@ fn only_proposals_are_appended(state: &State<Raft>) -> bool {
     let mut records = state.nodes().flat_map(|(_, node)| node.records());
     records.all(|record| match record {
         Record::Append { run } => {
-            run.kind() == EntryKind::Noop || run.iter().all(|c| [&b"x"[..], b"y"].contains(&c))
+            run.kind() == EntryKind::Noop
+                || run
+                    .iter()
+                    .all(|command| [&b"x"[..], b"y"].contains(&command))
         }
         _ => true,
     })

@@ -26,11 +26,14 @@ fn a_leader_needs_its_disk_when_that_may_complete_a_majority() {
         let (token, commands) = (None, Commands::one(b"x"));
         let propose = Request::Propose { token, commands };
         step(&mut raft, Input::Request(propose));
-        for peer in 0..response_count {
-            assert!(!raft.needs_disk(), "{peer} of {voter_count} have responded");
+        for responses_so_far in 0..response_count {
+            assert!(
+                !raft.needs_disk(),
+                "{responses_so_far} of {voter_count} have responded"
+            );
             let (term, matched) = (1, Index(2));
             let message = Message::Appended { term, matched };
-            let from = NodeId(2 + peer);
+            let from = NodeId(2 + responses_so_far);
             let commit_index = step(&mut raft, Input::Receive { from, message });
             assert_eq!(commit_index, Index(1));
         }

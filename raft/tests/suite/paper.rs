@@ -83,9 +83,11 @@ fn a_restart_forgets_nothing() {
 /// elect a leader.
 #[test]
 fn randomised_timeouts_elect_a_leader() {
-    for n in [2, 3, 4, 5, 7] {
-        play(&format!("nodes {n} {BASIC_ELECTION_OPTIONS}\nuntil agreed"));
-        play(&format!("nodes {n}\nuntil agreed"));
+    for node_count in [2, 3, 4, 5, 7] {
+        play(&format!(
+            "nodes {node_count} {BASIC_ELECTION_OPTIONS}\nuntil agreed"
+        ));
+        play(&format!("nodes {node_count}\nuntil agreed"));
     }
 }
 
@@ -135,10 +137,10 @@ fn a_read_takes_a_round_of_heartbeats() {
 #[test]
 fn a_lease_ends_with_its_share_of_the_timeout() {
     let quiet_ticks = "tick Quiet at b\ntick Quiet at c\n";
-    for (wait, expected_state) in [("60ms", "answered"), ("80ms", "waiting")] {
+    for (wait_time, expected_state) in [("60ms", "answered"), ("80ms", "waiting")] {
         play(&format!(
             "nodes 3 lease_percent=50\n{quiet_ticks}elect a\ndeliver all\ntick Heartbeat at a
-             deliver a->b Heartbeat\ndeliver b->a Heard\nhold a->*\nadvance {wait}\nread a\nexpect {expected_state} at a"
+             deliver a->b Heartbeat\ndeliver b->a Heard\nhold a->*\nadvance {wait_time}\nread a\nexpect {expected_state} at a"
         ));
     }
 }

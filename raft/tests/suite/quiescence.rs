@@ -9,7 +9,7 @@ use consensus_core::{
 use raft::{Options, Raft, Role};
 
 fn explore(
-    prepare: fn(&mut Raft),
+    prepare_node: fn(&mut Raft),
     node_count: u16,
     bounds: Bounds,
     reports_max: u8,
@@ -36,7 +36,7 @@ fn explore(
     };
     Model::<Raft>::new(&options, &members, bounds)
         .expect("the options fit")
-        .prepare(prepare)
+        .prepare(prepare_node)
         .reports(reports_max)
         .ask(NodeId(1), propose)
         .remember(|event| matches!(event, Event::Committed(_)))
@@ -95,10 +95,10 @@ fn a_leader_that_quiesces_alone_is_found() {
         settle: settle_time,
         ..Laboratory::default()
     };
-    let plant = |raft: &mut Raft| {
+    let plant_bug = |raft: &mut Raft| {
         raft.may_rest(10);
         raft.rest_alone();
     };
-    let idle_result = laboratory.idle::<Raft>(Some(plant), 10 * settle_time);
+    let idle_result = laboratory.idle::<Raft>(Some(plant_bug), 10 * settle_time);
     assert!(idle_result.expect("no violation").leader_changes > 0);
 }

@@ -26,8 +26,8 @@ fn members(voters: &[u16], learners: &[u16], disk: DiskId) -> Membership {
     }
 }
 
-/// The first `length` memberships of a group whose node 3 was its only voter, and lost its disk.
-fn membership_log(length: usize) -> impl Iterator<Item = Record> {
+/// The first `log_length` memberships of a group whose node 3 was its only voter, and lost its disk.
+fn membership_log(log_length: usize) -> impl Iterator<Item = Record> {
     let unnamed_disk = DiskId::default();
     let history = [
         members(&[3], &[1], unnamed_disk),
@@ -49,7 +49,7 @@ fn membership_log(length: usize) -> impl Iterator<Item = Record> {
     let (term, vote) = (1, None);
     [Record::HardState { term, vote }]
         .into_iter()
-        .chain(entries.take(length))
+        .chain(entries.take(log_length))
 }
 
 fn start_node_3(disk: OwnDisk, records: impl IntoIterator<Item = Record>) -> Node {
@@ -62,20 +62,20 @@ fn expire_election_timeout(node: &mut Node) {
     node.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
 }
 
-fn request_vote(term: u64, last_index: u64, pre: bool) -> Message {
+fn request_vote(term: u64, last_index: u64, is_pre_vote: bool) -> Message {
     Message::RequestVote {
         term,
         last: Index(last_index),
         last_term: 1,
-        pre,
+        pre: is_pre_vote,
         transfer: false,
     }
 }
 
 #[test]
 fn a_new_disk_campaigns_only_when_a_voter_entry_names_that_disk() {
-    let campaigns = |disk, length, is_transfer| {
-        let mut node = start_node_3(disk, membership_log(length));
+    let campaigns = |disk, log_length, is_transfer| {
+        let mut node = start_node_3(disk, membership_log(log_length));
         let (term, last) = (1, Index::ZERO);
         match is_transfer {
             true => node.receive(1, Message::TimeoutNow { term, last }),
@@ -85,7 +85,7 @@ fn a_new_disk_campaigns_only_when_a_voter_entry_names_that_disk() {
     };
     for is_transfer in [false, true] {
         let campaigns_by_length =
-            |disk| [1, 2, 4, 5].map(|length| campaigns(disk, length, is_transfer));
+            |disk| [1, 2, 4, 5].map(|log_length| campaigns(disk, log_length, is_transfer));
         assert_eq!(
             campaigns_by_length(OwnDisk::replacement(DISK)),
             [false, false, false, true]
@@ -102,14 +102,16 @@ fn a_new_disk_campaigns_only_when_a_voter_entry_names_that_disk() {
 
 #[test]
 fn a_new_disk_votes_once_its_log_has_its_admission() {
-    let grants_vote = |disk, length, pre| {
-        let mut node = start_node_3(disk, membership_log(length));
-        node.receive(1, request_vote(2, 9, pre));
-        let is_granted = |sent: &(_, _)| matches!(sent.1, Message::Vote { granted: true, .. });
+    let grants_vote = |disk, log_length, is_pre_vote| {
+        let mut node = start_node_3(disk, membership_log(log_length));
+        node.receive(1, request_vote(2, 9, is_pre_vote));
+        let is_granted =
+            |envelope: &(_, _)| matches!(envelope.1, Message::Vote { granted: true, .. });
         node.take_sent().iter().any(is_granted)
     };
-    for pre in [false, true] {
-        let grants_by_length = |disk| [0, 2, 3, 4].map(|length| grants_vote(disk, length, pre));
+    for is_pre_vote in [false, true] {
+        let grants_by_length =
+            |disk| [0, 2, 3, 4].map(|log_length| grants_vote(disk, log_length, is_pre_vote));
         assert_eq!(
             grants_by_length(OwnDisk::replacement(DISK)),
             [false, false, false, true]
@@ -121,8 +123,8 @@ fn a_new_disk_votes_once_its_log_has_its_admission() {
 /// No record holds the commit index, as after most restarts of a follower.
 #[test]
 fn every_membership_but_the_last_counts_as_committed() {
-    let roster = |length| {
-        let roster = start_node_3(OwnDisk::replacement(DISK), membership_log(length))
+    let roster = |log_length| {
+        let roster = start_node_3(OwnDisk::replacement(DISK), membership_log(log_length))
             .protocol
             .rosters()
             .remove(0);
@@ -137,15 +139,15 @@ fn every_membership_but_the_last_counts_as_committed() {
 fn the_version_of_the_roster_changes_with_the_roster() {
     let mut node = start_node_3(OwnDisk::replacement(DISK), membership_log(3));
     let mut versions = vec![node.protocol.rosters_version()];
-    for (length, commit) in [(4, 3), (4, 4), (5, 4), (5, 5)] {
-        let Some(Record::Append { run }) = membership_log(length).last() else {
+    for (log_length, commit) in [(4, 3), (4, 4), (5, 4), (5, 5)] {
+        let Some(Record::Append { run }) = membership_log(log_length).last() else {
             unreachable!("the log ends with an entry");
         };
         let (term, commit) = (1, Index(commit));
         node.receive(1, Message::Append { term, run, commit });
         assert_eq!(
             node.protocol.rosters()[0].is_settled(),
-            length as u64 == commit.0
+            log_length as u64 == commit.0
         );
         assert!(!versions.contains(&node.protocol.rosters_version()));
         versions.push(node.protocol.rosters_version());

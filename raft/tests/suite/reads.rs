@@ -28,8 +28,9 @@ const READ_INDEX_REQUEST: Message = Message::ReadIndex {
 /// Delivers `message` from `sender`, and returns the nodes that are sent a read index.
 fn nodes_served_after(leader: &mut Node, sender: u16, message: Message) -> Vec<u16> {
     leader.receive(sender, message);
-    let sent = leader.take_sent().into_iter();
-    let responses = sent.filter(|(_, message)| matches!(message, Message::ReadIndexed { .. }));
+    let sent_messages = leader.take_sent().into_iter();
+    let responses =
+        sent_messages.filter(|(_, message)| matches!(message, Message::ReadIndexed { .. }));
     responses.map(|(node, _)| node.0).collect()
 }
 
@@ -37,10 +38,10 @@ fn nodes_served_after(leader: &mut Node, sender: u16, message: Message) -> Vec<u
 fn elected_leader(config: Config, supporters: &[u16]) -> Node {
     let mut leader = Node::with_records(config, []);
     leader.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
-    let vote = |pre| Message::Vote {
+    let vote = |is_pre_vote| Message::Vote {
         term: 1,
         granted: true,
-        pre,
+        pre: is_pre_vote,
     };
     let appended = Message::Appended {
         term: 1,
@@ -57,7 +58,7 @@ fn elected_leader(config: Config, supporters: &[u16]) -> Node {
 
 /// The number of the leader's own reads that are served without any heartbeat response. One read
 /// precedes a follower's request, and one follows it and could use a lease.
-fn own_reads_served(prepare: fn(&mut Raft)) -> usize {
+fn count_own_reads_served(prepare_leader: fn(&mut Raft)) -> usize {
     let mut leader = elected_leader(
         Config {
             lease_percent: Some(50),
@@ -65,7 +66,7 @@ fn own_reads_served(prepare: fn(&mut Raft)) -> usize {
         },
         &[2],
     );
-    prepare(&mut leader.protocol);
+    prepare_leader(&mut leader.protocol);
     leader.batch([Input::Request(Request::Read { token: Token(1) })]);
     assert_eq!(nodes_served_after(&mut leader, 2, READ_INDEX_REQUEST), [2]);
     leader.batch([Input::Request(Request::Read { token: Token(2) })]);
@@ -78,14 +79,17 @@ fn own_reads_served(prepare: fn(&mut Raft)) -> usize {
 
 #[test]
 fn a_request_confirms_no_other_read_and_grants_no_lease() {
-    assert_eq!(own_reads_served(|_| {}), 0);
+    assert_eq!(count_own_reads_served(|_| {}), 0);
     #[cfg(feature = "faults")]
-    assert_eq!(own_reads_served(Raft::count_read_requests_as_heartbeats), 2);
+    assert_eq!(
+        count_own_reads_served(Raft::count_read_requests_as_heartbeats),
+        2
+    );
 }
 
 /// The nodes whose requests are served at once while the voters change from 1, 2, 3 to 1, 2, 4.
 /// Node 5 is a learner.
-fn served_in_a_joint_configuration(configure: fn(&mut Config)) -> Vec<u16> {
+fn nodes_served_in_joint_configuration(configure: fn(&mut Config)) -> Vec<u16> {
     let mut config = config(1, 5);
     let all_members = config.members.voters.clone();
     let members = |nodes: &[usize]| {
@@ -113,10 +117,10 @@ fn served_in_a_joint_configuration(configure: fn(&mut Config)) -> Vec<u16> {
 
 #[test]
 fn a_request_counts_only_in_the_configurations_in_which_its_sender_votes() {
-    assert_eq!(served_in_a_joint_configuration(|_| {}), [2]);
+    assert_eq!(nodes_served_in_joint_configuration(|_| {}), [2]);
     #[cfg(feature = "faults")]
     assert_eq!(
-        served_in_a_joint_configuration(
+        nodes_served_in_joint_configuration(
             |config| config.fault = Some(raft::PlantedBug::AnswersUnconfirmed)
         ),
         [2, 3, 4, 5]
@@ -142,13 +146,13 @@ fn the_sender_of_a_request_counts_once_among_five_voters() {
 fn a_request_waits_for_the_first_commit_of_the_term() {
     let mut leader = Node::with_records(config(1, 3), []);
     leader.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
-    for pre in [true, false] {
+    for is_pre_vote in [true, false] {
         leader.receive(
             2,
             Message::Vote {
                 term: 1,
                 granted: true,
-                pre,
+                pre: is_pre_vote,
             },
         );
     }

@@ -33,10 +33,10 @@ fn a_released_part_of_an_overwritten_suffix_leaves_no_gap() {
         coming: Vec::new(),
         size: 0,
     };
-    for snapshot_first in [false, true] {
+    for is_snapshot_first in [false, true] {
         let manifest = Box::new(manifest.clone());
         let mut records = vec![append(22, 2, 2), Record::Snapshot { manifest }];
-        if snapshot_first {
+        if is_snapshot_first {
             records.reverse();
         }
         let (term, vote) = (3, None);

@@ -200,7 +200,7 @@ fn rf54_a_read_waits_until_its_index_is_applied() {
         leader: Some(NodeId(1)),
     });
     follower.commit(open_session);
-    let read = follower.call(1, kv::encode(&get()));
+    let read_call = follower.call(1, kv::encode(&get()));
     let [Request::Read { token }] = follower.outbox.requests[..] else {
         panic!("{:?}", follower.outbox.requests);
     };
@@ -220,7 +220,7 @@ fn rf54_a_read_waits_until_its_index_is_applied() {
     let (call_id, Answer::Done(result)) = follower.outbox.answers.remove(0) else {
         panic!("refused");
     };
-    assert_eq!(call_id, read);
+    assert_eq!(call_id, read_call);
     let result = decode_outcome(result);
     assert!(
         matches!(&result, Outcome::Value { value, .. } if value == "seen"),
@@ -251,10 +251,10 @@ fn a_command_appended_in_an_older_term_may_still_be_applied() {
             panic!("{:?}", node.outbox.requests);
         };
         node.outbox.requests.clear();
-        let (first, epoch) = (Index(5), Epoch::of_term(term));
+        let (first_index, epoch) = (Index(5), Epoch::of_term(term));
         node.deliver(Event::Appended {
             token,
-            first,
+            first: first_index,
             epoch,
         });
         if term == 1 {
@@ -306,7 +306,7 @@ fn a_long_log_gets_one_snapshot_however_often_the_node_asks() {
     node.commit(open_session);
     // For a backup. It may be too old to shorten the log.
     node.service.keep_snapshot(Time::ZERO, &mut node.outbox);
-    for expected_orders in [1, 0] {
+    for expected_order_count in [1, 0] {
         for _ in 0..2 {
             node.service.shorten_log(Time::ZERO, &mut node.outbox);
         }
@@ -315,7 +315,7 @@ fn a_long_log_gets_one_snapshot_however_often_the_node_asks() {
         };
         let report = SnapshotReport::Kept(manifest);
         node.service.snapshot(Time::ZERO, report, &mut node.outbox);
-        assert_eq!(node.outbox.snapshots.len(), expected_orders);
+        assert_eq!(node.outbox.snapshots.len(), expected_order_count);
     }
 }
 
@@ -377,10 +377,10 @@ fn a_state_that_is_ahead_of_the_log_of_its_group_stops_the_node() {
     let (index, epoch) = (Index(1), Epoch::of_term(1));
     let mut writer = Node::with_machine(1, OnDiskMachine, Limits::default());
     writer.call(0, Bytes::new());
-    let (token, first) = (Token(1), index);
+    let (token, first_index) = (Token(1), index);
     writer.deliver(Event::Appended {
         token,
-        first,
+        first: first_index,
         epoch,
     });
     let commands = writer.take_proposed();

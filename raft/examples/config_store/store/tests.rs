@@ -187,12 +187,12 @@ fn state_larger_than_one_response_is_listed_in_pages() {
     let (mut listed_keys, mut after_key) = (Vec::new(), None);
     loop {
         let prefix = "a".into();
-        let page = encode(&Operation::Page {
+        let page_query = encode(&Operation::Page {
             prefix,
             after: after_key,
         });
-        assert!(store.is_read(&page));
-        let response = store.read(Index(50), &page);
+        assert!(store.is_read(&page_query));
+        let response = store.read(Index(50), &page_query);
         assert!(response.len() < 8 << 20, "{}", response.len());
         let Ok(Outcome::Page { entries, is_last }) = Outcome::decode(response) else {
             panic!("expected a page");

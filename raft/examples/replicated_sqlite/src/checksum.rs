@@ -1,7 +1,7 @@
 //! The checksum of a database: its schema and all rows. The files of equal replicas may differ, for
 //! example in their free pages, so their bytes cannot be compared.
 
-use crate::{guard::Failure, policy::APPLIED, schema};
+use crate::{guard::Failure, policy::APPLIED_TABLE, schema};
 use consensus_core::service::checksum::{ChecksumError, Digest};
 use rusqlite::{Connection, Statement, types::ValueRef};
 
@@ -38,7 +38,7 @@ fn select_rows<'a>(
     let stored_columns = columns.iter().filter(|column| !column.is_computed);
     let stored_columns: Vec<_> = stored_columns.map(|column| quote(&column.name)).collect();
     // Row 0 holds the owner, which differs between replicas.
-    let filter = if table == APPLIED {
+    let filter = if table == APPLIED_TABLE {
         "WHERE entry > 0"
     } else {
         ""
@@ -54,12 +54,12 @@ fn select_rows<'a>(
             .iter()
             .any(|column| column.name.eq_ignore_ascii_case(name))
     };
-    let rowid = ["_rowid_", "rowid", "oid"].into_iter().find(is_unused_name);
-    let with_rowid = read_transaction.prepare(&format!(
+    let rowid_column = ["_rowid_", "rowid", "oid"].into_iter().find(is_unused_name);
+    let statement_with_rowid = read_transaction.prepare(&format!(
         "SELECT {}, {columns_and_source}",
-        rowid.unwrap_or("NULL")
+        rowid_column.unwrap_or("NULL")
     ));
-    with_rowid.or_else(|error| match error.into() {
+    statement_with_rowid.or_else(|error| match error.into() {
         Failure::Local(error) => Err(error),
         // The table has no rowid.
         _ => read_transaction.prepare(&format!("SELECT {columns_and_source}")),

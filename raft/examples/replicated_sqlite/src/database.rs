@@ -11,8 +11,8 @@
 use crate::{
     backup::{Backup, TemporaryCopy},
     checksum,
-    guard::{Budget, Failure, Guard, LENGTH_MAX, UNLIMITED},
-    policy::{APPLIED, Mode},
+    guard::{Budget, Failure, Guard, LENGTH_MAX, SQLITE_LENGTH_MAX},
+    policy::{APPLIED_TABLE, Mode},
     response,
     schema::unbatched_tables,
     script::Script,
@@ -41,7 +41,7 @@ const COMMAND_STEPS: u64 = 100_000_000;
 /// Limits for the bytes of a value or a row, each with a divisor for the steps. A text that
 /// exceeds a length runs again in the next tier. Steps alone would let an endless loop over a
 /// growing value, such as a path in a cyclic tree, copy bytes for hours.
-const TIERS: [(i32, u64); 4] = [
+const BUDGET_TIERS: [(i32, u64); 4] = [
     (64 << 10, 1),
     (1 << 20, 200),
     (4 << 20, 1_000),
@@ -51,12 +51,12 @@ const TIERS: [(i32, u64); 4] = [
 /// Twice the memory that the values of a statement may take.
 const TRIAL_HEAP_BYTES: u64 = 512 << 20;
 
-const OUT_OF_ROWIDS: &str = "the last rowid of an AUTOINCREMENT table is used up: delete the \
+const OUT_OF_ROWIDS_MESSAGE: &str = "the last rowid of an AUTOINCREMENT table is used up: delete the \
     table's row in sqlite_sequence to continue after its largest rowid";
 
 /// A node's copy of the database.
 ///
-/// The table [`APPLIED`] maps the index of each recent command to its response. Row 0 holds the
+/// The table [`APPLIED_TABLE`] maps the index of each recent command to its response. Row 0 holds the
 /// owner, and is blank while a command runs, so no command can depend on the owner.
 pub struct Database {
     file: PathBuf,
@@ -107,7 +107,7 @@ impl Database {
         let connection = &writer.connection;
         connection.pragma_update(None, "journal_mode", "wal")?;
         connection.execute_batch(&format!(
-            "CREATE TABLE IF NOT EXISTS {APPLIED} (entry INTEGER PRIMARY KEY, answer BLOB NOT NULL)"
+            "CREATE TABLE IF NOT EXISTS {APPLIED_TABLE} (entry INTEGER PRIMARY KEY, answer BLOB NOT NULL)"
         ))?;
         let owner = stored_response(connection, Index::ZERO)?.unwrap_or_default();
         Ok(Self {
@@ -178,10 +178,13 @@ impl Database {
         // command that succeeds here would also succeed in isolation.
         let budget = Budget::Steps {
             steps: self.command_steps / 10,
-            length: TIERS[0].0,
+            value_bytes_max: BUDGET_TIERS[0].0,
         };
-        let tables = Arc::clone(&self.unbatched_tables);
-        if let Ok(rows) = self.writer.run(script, Mode::Batched, budget, tables) {
+        let unbatched_tables = Arc::clone(&self.unbatched_tables);
+        if let Ok(rows) = self
+            .writer
+            .run(script, Mode::Batched, budget, unbatched_tables)
+        {
             connection.execute_batch("RELEASE command")?;
             return record_response(connection, index, Ok(rows)).map(Some);
         }
@@ -199,9 +202,12 @@ impl Database {
 
     /// Runs a command on a new connection and commits it. A dropped connection rolls back.
     fn run_isolated(&self, index: Index, script: &Script<'_>) -> Result<Vec<u8>, Failure> {
-        for (length, steps_divisor) in TIERS {
+        for (value_bytes_max, steps_divisor) in BUDGET_TIERS {
             let steps = self.command_steps / steps_divisor;
-            let budget = Budget::Steps { steps, length };
+            let budget = Budget::Steps {
+                steps,
+                value_bytes_max,
+            };
             let guard = Guard::writer(&self.file).map_err(Failure::Local)?;
             self.begin(&guard.connection).map_err(Failure::Local)?;
             match guard.run(script, Mode::Isolated, budget, Arc::default()) {
@@ -216,7 +222,7 @@ impl Database {
                 Err(failure) if is_full(&failure) => {
                     drop(guard);
                     return Err(match self.is_out_of_rowids(script, budget) {
-                        Ok(true) => Failure::Rejected(OUT_OF_ROWIDS.into()),
+                        Ok(true) => Failure::Rejected(OUT_OF_ROWIDS_MESSAGE.into()),
                         _ => failure,
                     });
                 }
@@ -229,12 +235,12 @@ impl Database {
     /// SQLite reports a table without a free rowid as a full disk. To tell the two apart, this runs
     /// the command with all its writes in memory, and rolls it back.
     fn is_out_of_rowids(&self, script: &Script<'_>, budget: Budget) -> rusqlite::Result<bool> {
-        let trial = Guard::writer(&self.file)?;
+        let trial_writer = Guard::writer(&self.file)?;
         let in_memory_setup =
             "PRAGMA temp_store = memory; PRAGMA cache_spill = off; BEGIN IMMEDIATE";
-        trial.connection.execute_batch(in_memory_setup)?;
-        reset_command_state(&trial.connection)?;
-        let outcome = trial.run(script, Mode::Isolated, budget, Arc::default());
+        trial_writer.connection.execute_batch(in_memory_setup)?;
+        reset_command_state(&trial_writer.connection)?;
+        let outcome = trial_writer.run(script, Mode::Isolated, budget, Arc::default());
         Ok(outcome.is_err_and(|failure| is_full(&failure)))
     }
 
@@ -274,7 +280,7 @@ impl Database {
     }
 
     /// Opens a read transaction, which sees the database as it is now, whatever is written later.
-    fn freeze(&self) -> rusqlite::Result<Connection> {
+    fn open_read_transaction(&self) -> rusqlite::Result<Connection> {
         let read_transaction =
             Connection::open_with_flags(&self.file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
         read_transaction.execute_batch("BEGIN")?;
@@ -286,13 +292,16 @@ impl Database {
         let script = Script::parse(text).map_err(Failure::Rejected)?;
         let (connection, started) = (&self.reader.connection, Instant::now());
         // Earlier releases stored values beyond the last tier, which must stay readable.
-        for length in TIERS
-            .map(|(length, _)| length)
+        for value_bytes_max in BUDGET_TIERS
+            .map(|(value_bytes_max, _)| value_bytes_max)
             .into_iter()
-            .chain([UNLIMITED])
+            .chain([SQLITE_LENGTH_MAX])
         {
             connection.execute_batch("BEGIN")?;
-            let budget = Budget::Time { started, length };
+            let budget = Budget::Time {
+                started,
+                value_bytes_max,
+            };
             let rows = self
                 .reader
                 .run(&script, Mode::Query, budget, Arc::default());
@@ -327,13 +336,16 @@ pub fn try_text(file: &Path, text: &[u8], growth_max: u64) -> rusqlite::Result<(
     let Ok(script) = Script::parse(text) else {
         return Ok(());
     };
-    for (length, steps_divisor) in TIERS {
+    for (value_bytes_max, steps_divisor) in BUDGET_TIERS {
         let (guard, mode, budget) = if script.is_read_only() {
             let started = Instant::now();
             (
                 Guard::reader(file)?,
                 Mode::Query,
-                Budget::Time { started, length },
+                Budget::Time {
+                    started,
+                    value_bytes_max,
+                },
             )
         } else {
             let guard = Guard::writer(file)?;
@@ -345,7 +357,14 @@ pub fn try_text(file: &Path, text: &[u8], growth_max: u64) -> rusqlite::Result<(
             connection.execute_batch("BEGIN IMMEDIATE")?;
             reset_command_state(connection)?;
             let steps = COMMAND_STEPS / steps_divisor;
-            (guard, Mode::Isolated, Budget::Steps { steps, length })
+            (
+                guard,
+                Mode::Isolated,
+                Budget::Steps {
+                    steps,
+                    value_bytes_max,
+                },
+            )
         };
         guard
             .connection
@@ -362,14 +381,14 @@ pub fn try_text(file: &Path, text: &[u8], growth_max: u64) -> rusqlite::Result<(
 /// Blanks the owner, and sets `last_insert_rowid()` and `changes()` to zero.
 fn reset_command_state(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch(&format!(
-        "REPLACE INTO {APPLIED} VALUES (0, x''); DELETE FROM {APPLIED} WHERE entry < 0"
+        "REPLACE INTO {APPLIED_TABLE} VALUES (0, x''); DELETE FROM {APPLIED_TABLE} WHERE entry < 0"
     ))
 }
 
 /// Deletes first, because SQLite skips the write, and so the sync, of an unchanged row.
 fn store_owner(connection: &Connection, owner: &str) -> rusqlite::Result<()> {
-    connection.execute(&format!("DELETE FROM {APPLIED} WHERE entry = 0"), [])?;
-    let insert = format!("INSERT INTO {APPLIED} VALUES (0, ?1)");
+    connection.execute(&format!("DELETE FROM {APPLIED_TABLE} WHERE entry = 0"), [])?;
+    let insert = format!("INSERT INTO {APPLIED_TABLE} VALUES (0, ?1)");
     connection.execute(&insert, [owner.as_bytes()]).map(drop)
 }
 
@@ -380,27 +399,27 @@ fn record_response(
     outcome: Result<String, String>,
 ) -> rusqlite::Result<Vec<u8>> {
     let response = response::encode(outcome);
-    let entry = index.0.cast_signed();
-    let insert = format!("INSERT INTO {APPLIED} VALUES (?1, ?2)");
-    connection.execute(&insert, (entry, &response))?;
-    let delete_old = format!("DELETE FROM {APPLIED} WHERE entry BETWEEN 1 AND ?1");
+    let log_index = index.0.cast_signed();
+    let insert = format!("INSERT INTO {APPLIED_TABLE} VALUES (?1, ?2)");
+    connection.execute(&insert, (log_index, &response))?;
+    let delete_old = format!("DELETE FROM {APPLIED_TABLE} WHERE entry BETWEEN 1 AND ?1");
     connection.execute(
         &delete_old,
-        [entry.saturating_sub_unsigned(RETAINED_RESPONSES)],
+        [log_index.saturating_sub_unsigned(RETAINED_RESPONSES)],
     )?;
     Ok(response)
 }
 
 fn stored_response(connection: &Connection, index: Index) -> rusqlite::Result<Option<Vec<u8>>> {
-    let sql = format!("SELECT answer FROM {APPLIED} WHERE entry = ?1");
+    let sql = format!("SELECT answer FROM {APPLIED_TABLE} WHERE entry = ?1");
     let row = connection.query_row(&sql, [index.0.cast_signed()], |row| row.get(0));
     row.optional()
 }
 
 fn last_applied(connection: &Connection) -> rusqlite::Result<Index> {
-    let sql = format!("SELECT coalesce(max(entry), 0) FROM {APPLIED}");
-    let entry: i64 = connection.query_row(&sql, [], |row| row.get(0))?;
-    Ok(Index(entry.cast_unsigned()))
+    let sql = format!("SELECT coalesce(max(entry), 0) FROM {APPLIED_TABLE}");
+    let log_index: i64 = connection.query_row(&sql, [], |row| row.get(0))?;
+    Ok(Index(log_index.cast_unsigned()))
 }
 
 fn is_full(failure: &Failure) -> bool {
@@ -409,19 +428,19 @@ fn is_full(failure: &Failure) -> bool {
 }
 
 /// Stops this node after a fault such as a full or broken disk. The other nodes continue.
-fn or_stop<T>(outcome: rusqlite::Result<T>) -> T {
+fn unwrap_or_stop_node<T>(outcome: rusqlite::Result<T>) -> T {
     outcome.unwrap_or_else(|error| panic!("the database cannot be written: {error}"))
 }
 
 impl StateMachine for Database {
     fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {
-        let response = or_stop(self.execute(index, command));
+        let response = unwrap_or_stop_node(self.execute(index, command));
         self.applied = index;
         response.into()
     }
 
     fn end_batch(&mut self) {
-        or_stop(self.commit_batch());
+        unwrap_or_stop_node(self.commit_batch());
     }
 
     fn applied(&self) -> Index {
@@ -429,12 +448,12 @@ impl StateMachine for Database {
     }
 
     fn make_durable(&mut self) -> Option<Index> {
-        or_stop(self.sync());
+        unwrap_or_stop_node(self.sync());
         Some(self.applied)
     }
 
     fn checksum(&self) -> Option<Checksum> {
-        let read_transaction = self.freeze().map_err(ChecksumError::new);
+        let read_transaction = self.open_read_transaction().map_err(ChecksumError::new);
         Some(Checksum::deferred(|digest| {
             checksum::write(&read_transaction?, digest)
         }))
@@ -447,7 +466,7 @@ impl StateMachine for Database {
 
     fn set_owner(&mut self, owner: &str) {
         self.owner = owner.into();
-        or_stop(self.sync());
+        unwrap_or_stop_node(self.sync());
     }
 
     fn applied_result(&self, index: Index) -> Option<Bytes> {
@@ -479,7 +498,7 @@ impl StateMachine for Database {
     type Snapshot = Backup;
 
     fn snapshot(&self) -> Backup {
-        match self.freeze() {
+        match self.open_read_transaction() {
             Ok(read_transaction) => Backup::Frozen(read_transaction, self.file.clone()),
             Err(error) => Backup::Failed(error.to_string()),
         }
@@ -500,7 +519,7 @@ impl StateMachine for Database {
             }
             Err(Some(ErrorCode::Unknown)) => Err("the snapshot lacks the table replica_applied"),
             _ => {
-                or_stop(install_result);
+                unwrap_or_stop_node(install_result);
                 Ok(())
             }
         }

@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock, atomic::AtomicI32};
 
 /// Functions whose value depends only on their arguments and on the database, as do the JSON
 /// functions. `changes` and `last_insert_rowid` qualify because each command starts them at zero.
-const DETERMINISTIC: &str = "-> ->> abs avg bm25 ceil ceiling changes char coalesce concat \
+const DETERMINISTIC_FUNCTIONS: &str = "-> ->> abs avg bm25 ceil ceiling changes char coalesce concat \
     concat_ws count cume_dist dense_rank first_value floor format glob group_concat hex highlight if \
     ifnull iif instr lag last_insert_rowid last_value lead length like likelihood likely lower \
     ltrim match matchinfo max min nth_value ntile nullif octet_length offsets optimize \
@@ -25,10 +25,13 @@ const DETERMINISTIC: &str = "-> ->> abs avg bm25 ceil ceiling changes char coale
     substr substring subtype sum total trim trunc typeof unhex unicode unistr unistr_quote \
     unlikely upper zeroblob";
 /// Deterministic unless an argument asks for the clock or the time zone.
-const DATE_AND_TIME: &str = "date datetime julianday strftime time timediff unixepoch";
+const DATE_AND_TIME_FUNCTIONS: &str = "date datetime julianday strftime time timediff unixepoch";
 
 /// Replaces the functions that do not fail at the length limit. `length_limit` follows that limit.
-pub fn limit(connection: &Connection, length_limit: &Arc<AtomicI32>) -> rusqlite::Result<()> {
+pub fn enforce_length_limit(
+    connection: &Connection,
+    length_limit: &Arc<AtomicI32>,
+) -> rusqlite::Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
     for name in ["format", "printf"] {
         connection
@@ -56,7 +59,7 @@ fn printf(call: &Context<'_>) -> rusqlite::Result<Output> {
 pub fn restrict(connection: &Connection) -> rusqlite::Result<()> {
     for (name, argument_count) in restricted_functions()? {
         let flags = FunctionFlags::SQLITE_UTF8;
-        if is_one_of(name, DATE_AND_TIME) {
+        if is_one_of(name, DATE_AND_TIME_FUNCTIONS) {
             let flags = flags | FunctionFlags::SQLITE_DETERMINISTIC;
             connection.create_scalar_function(
                 name.as_str(),
@@ -93,7 +96,8 @@ fn restricted_functions() -> rusqlite::Result<&'static [(String, i32)]> {
         .prepare("SELECT DISTINCT name, max(narg, -1) FROM pragma_function_list")?
         .query_map([], |row| row.try_into())?
         .collect::<Result<_, _>>()?;
-    functions.retain(|(name, _)| !is_one_of(name, DETERMINISTIC) && !name.starts_with("json"));
+    functions
+        .retain(|(name, _)| !is_one_of(name, DETERMINISTIC_FUNCTIONS) && !name.starts_with("json"));
     Ok(RESTRICTED.get_or_init(|| functions))
 }
 

@@ -28,19 +28,22 @@ use std::{
 /// The most bytes of a value or a row in a client's SQL.
 pub const LENGTH_MAX: i32 = 16 << 20;
 /// SQLite's own limit, which applies to the replica's own SQL and to queries that only copy values.
-pub const UNLIMITED: i32 = 1_000_000_000;
+pub const SQLITE_LENGTH_MAX: i32 = 1_000_000_000;
 /// Commands and other queries wait while a query runs.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Steps of SQLite's virtual machine between two checks of the budget.
 const STEPS_PER_CHECK: u16 = 100;
 
-/// How much work a text may do. `length` limits the bytes of a value or a row.
+/// How much work a text may do. `value_bytes_max` limits the bytes of a value or a row.
 #[derive(Clone, Copy)]
 pub enum Budget {
     /// For a query, which runs on one replica.
-    Time { started: Instant, length: i32 },
+    Time {
+        started: Instant,
+        value_bytes_max: i32,
+    },
     /// For a command, which must stop at the same point on all replicas.
-    Steps { steps: u64, length: i32 },
+    Steps { steps: u64, value_bytes_max: i32 },
 }
 
 /// Why a text failed.
@@ -88,7 +91,7 @@ pub struct Guard {
     pub connection: Connection,
     monitor: Arc<RunMonitor>,
     /// The length limit in force.
-    length: Arc<AtomicI32>,
+    value_bytes_max: Arc<AtomicI32>,
 }
 
 /// Shared with SQLite's callbacks. Empty while no client's SQL runs.
@@ -149,8 +152,11 @@ impl TextRun {
             Budget::Time { started, .. } if started.elapsed() > QUERY_TIMEOUT => {
                 format!("the query took longer than {QUERY_TIMEOUT:?}: ask for less at a time")
             }
-            Budget::Steps { steps, length } if self.steps > steps => format!(
-                "the command took more than {steps} steps, the limit for values of up to {length} \
+            Budget::Steps {
+                steps,
+                value_bytes_max,
+            } if self.steps > steps => format!(
+                "the command took more than {steps} steps, the limit for values of up to {value_bytes_max} \
                  bytes: change less at a time"
             ),
             _ => return self.violation.is_some(),
@@ -199,25 +205,27 @@ impl Guard {
         connection.update_hook(Some(move |action, _: &str, _: &str, rowid| {
             callback_monitor.with(|run| run.on_write(action, rowid));
         }));
-        let length = Arc::default();
-        functions::limit(&connection, &length)?;
+        let value_bytes_max = Arc::default();
+        functions::enforce_length_limit(&connection, &value_bytes_max)?;
         let guard = Self {
             connection,
             monitor,
-            length,
+            value_bytes_max,
         };
-        guard.configure(false, UNLIMITED)?;
+        guard.configure(false, SQLITE_LENGTH_MAX)?;
         Ok(guard)
     }
 
     /// Foreign keys are enforced only for clients, so that a reference to the replica's own table
     /// cannot make its bookkeeping fail.
-    fn configure(&self, is_client: bool, length: i32) -> rusqlite::Result<()> {
+    fn configure(&self, is_client: bool, value_bytes_max: i32) -> rusqlite::Result<()> {
         let connection = &self.connection;
         connection.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, is_client)?;
         connection.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, is_client)?;
-        self.length.store(length, Relaxed);
-        connection.set_limit(SQLITE_LIMIT_LENGTH, length).map(drop)
+        self.value_bytes_max.store(value_bytes_max, Relaxed);
+        connection
+            .set_limit(SQLITE_LIMIT_LENGTH, value_bytes_max)
+            .map(drop)
     }
 
     /// Runs a client's statements in the caller's transaction, and returns their rows. After a
@@ -229,8 +237,14 @@ impl Guard {
         budget: Budget,
         unbatched_tables: Arc<BTreeSet<String>>,
     ) -> Result<String, Failure> {
-        let (Budget::Time { length, .. } | Budget::Steps { length, .. }) = budget;
-        self.configure(true, length).map_err(Failure::Local)?;
+        let (Budget::Time {
+            value_bytes_max, ..
+        }
+        | Budget::Steps {
+            value_bytes_max, ..
+        }) = budget;
+        self.configure(true, value_bytes_max)
+            .map_err(Failure::Local)?;
         *self.monitor.lock() = Some(TextRun {
             mode,
             budget,
@@ -248,20 +262,25 @@ impl Guard {
                 (run.created_table, run.has_select) = (None, false);
             });
             let outcome = self.run_statement(statement, &mut rows);
-            self.explain(statement.sql, outcome)
+            self.name_rejected_statement(statement.sql, outcome)
         });
         if outcome.is_ok() && mode == Mode::Isolated {
             // A savepoint makes full-text tables write their buffers now, within the budget.
             let flush_result = self.connection.execute_batch("SAVEPOINT flush");
-            outcome = self.explain("COMMIT", flush_result.map_err(Failure::from));
+            outcome = self.name_rejected_statement("COMMIT", flush_result.map_err(Failure::from));
         }
         *self.monitor.lock() = None;
-        self.configure(false, UNLIMITED).map_err(Failure::Local)?;
+        self.configure(false, SQLITE_LENGTH_MAX)
+            .map_err(Failure::Local)?;
         outcome.map(|()| rows)
     }
 
     /// Names the statement in a rejection. A violation counts even if SQLite went on after it.
-    fn explain(&self, sql: &str, outcome: Result<(), Failure>) -> Result<(), Failure> {
+    fn name_rejected_statement(
+        &self,
+        sql: &str,
+        outcome: Result<(), Failure>,
+    ) -> Result<(), Failure> {
         let violation = self.monitor.with(|run| run.violation.take()).flatten();
         match (violation, outcome) {
             (Some(reason), _) | (None, Err(Failure::Rejected(reason))) => {
@@ -282,12 +301,18 @@ impl Guard {
             Kind::WritableSchema(is_enabled) => {
                 connection.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, !is_enabled)?;
             }
-            Kind::VirtualTable { name, definition } => self.declare(name, definition)?,
+            Kind::VirtualTable { name, definition } => {
+                self.declare_virtual_table(name, definition)?
+            }
             Kind::Read | Kind::Write => {
                 // A pragma may take effect when it is compiled.
                 if !["EXPLAIN", "PRAGMA"].contains(&statement.keyword.as_str()) {
-                    memory::check(connection, statement.sql, self.length.load(Relaxed))?;
-                } else if self.length.load(Relaxed) > LENGTH_MAX {
+                    memory::check(
+                        connection,
+                        statement.sql,
+                        self.value_bytes_max.load(Relaxed),
+                    )?;
+                } else if self.value_bytes_max.load(Relaxed) > LENGTH_MAX {
                     return Err(Failure::TooLong);
                 }
                 let mut batch = Batch::new(connection, statement.sql);
@@ -308,7 +333,7 @@ impl Guard {
     }
 
     /// Adds a virtual table to the schema without creating the tables behind it, as a dump expects.
-    fn declare(&self, name: &str, definition: &str) -> Result<(), Failure> {
+    fn declare_virtual_table(&self, name: &str, definition: &str) -> Result<(), Failure> {
         // Compiling checks the syntax, the module, and that the name is free.
         Batch::new(&self.connection, definition).next()?;
         self.unmonitored(|connection| {
@@ -323,8 +348,9 @@ impl Guard {
     /// `CREATE TABLE … AS SELECT` renames duplicate columns to `x:1` up to `x:4`, and further
     /// duplicates with random numbers.
     fn check_column_names(&self) -> Result<(), Failure> {
-        let table = |run: &mut TextRun| run.created_table.take().filter(|_| run.has_select);
-        let Some(table) = self.monitor.with(table).flatten() else {
+        let take_created_table =
+            |run: &mut TextRun| run.created_table.take().filter(|_| run.has_select);
+        let Some(table) = self.monitor.with(take_created_table).flatten() else {
             return Ok(());
         };
         let is_random = |part: &[u8]| part[0] == b':' && part[1..].iter().all(u8::is_ascii_digit);
@@ -342,10 +368,10 @@ impl Guard {
     /// Runs the replica's own SQL in the middle of a client's text.
     fn unmonitored<T>(
         &self,
-        work: impl FnOnce(&Connection) -> rusqlite::Result<T>,
+        operation: impl FnOnce(&Connection) -> rusqlite::Result<T>,
     ) -> Result<T, Failure> {
         let run = self.monitor.lock().take();
-        let outcome = work(&self.connection);
+        let outcome = operation(&self.connection);
         *self.monitor.lock() = run;
         Ok(outcome?)
     }

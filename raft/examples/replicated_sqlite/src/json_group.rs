@@ -49,7 +49,7 @@ struct Members {
     /// Each member follows a comma.
     text: VecDeque<u8>,
     /// The bytes of each member, so that a window can remove the oldest.
-    sizes: VecDeque<usize>,
+    member_lengths: VecDeque<usize>,
 }
 
 /// An object omits a row whose label is NULL.
@@ -87,7 +87,7 @@ impl Aggregate<Members, (Output, SubType)> for JsonGroup {
             if members.text.len() + member.len() > self.length_limit.load(Relaxed) as usize {
                 return Err(error(ffi::SQLITE_TOOBIG));
             }
-            members.sizes.push_back(member.len());
+            members.member_lengths.push_back(member.len());
             members.text.extend(member);
             Ok(())
         })
@@ -116,7 +116,7 @@ impl WindowAggregate<Members, (Output, SubType)> for JsonGroup {
     fn inverse(&self, row: &mut Context<'_>, members: &mut Members) -> Result<()> {
         with_error_code(|| {
             if !is_omitted(row)
-                && let Some(size) = members.sizes.pop_front()
+                && let Some(size) = members.member_lengths.pop_front()
             {
                 members.text.drain(..size);
             }

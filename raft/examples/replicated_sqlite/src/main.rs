@@ -80,7 +80,7 @@ const USAGE: &str = "usage: replicated_sqlite DIR ADDRESS,ADDRESS,… COMMAND
   sql TEXT           prints the rows, or the error; the statements of one text are one transaction
   sql -              reads the text from standard input";
 
-const TOO_LARGE: &str = "the text is too long, or needs too much time, memory or space: \
+const TOO_LARGE_MESSAGE: &str = "the text is too long, or needs too much time, memory or space: \
     do less at a time, or free space on the leader's disk";
 
 /// For steps that read or copy the whole database.
@@ -120,13 +120,13 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
                 [snapshot_bytes] => cluster.with_snapshot_every(snapshot_bytes.parse()?),
                 _ => cluster,
             };
-            let database = Database::open(&database_of(&cluster.data(node)))?;
+            let database = Database::open(&database_path(&cluster.data(node)))?;
             serve(cluster.start(node, database.with_trials()).await?).await
         }
         ["join", node, address] => {
             log_to(stderr);
             let (node, address) = (NodeId(node.parse()?), address.parse()?);
-            let database = Database::open(&database_of(&cluster.data(node)))?;
+            let database = Database::open(&database_path(&cluster.data(node)))?;
             serve(
                 cluster
                     .join(node, address, database.with_trials(), LONG_TIMEOUT)
@@ -152,7 +152,9 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
             let options = SessionOptions::new(timeout).with_attempt(timeout);
             let mut session = cluster.client()?.session_with(options).await?;
             let rows = match session.call(text).await {
-                Err(SessionError::Refused(Refusal::TooLarge)) => return Err(TOO_LARGE.into()),
+                Err(SessionError::Refused(Refusal::TooLarge)) => {
+                    return Err(TOO_LARGE_MESSAGE.into());
+                }
                 response => response::decode(&response?)?,
             };
             print!("{rows}");
@@ -163,7 +165,7 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
 }
 
 /// The database is beside the node's data directory, because the two belong together.
-fn database_of(data_dir: &Path) -> PathBuf {
+fn database_path(data_dir: &Path) -> PathBuf {
     data_dir.with_extension("sqlite")
 }
 
@@ -181,7 +183,7 @@ async fn serve(mut node: ReplicaNode<Raft>) -> Result<(), Box<dyn Error>> {
 
 fn recover(data_dir: &Path, dir: &Path, addresses: &[SocketAddr]) -> Result<(), Box<dyn Error>> {
     let survivors = [Survivor::read::<Raft>(data_dir)?];
-    let mut database = Some(Database::open(&database_of(data_dir))?);
+    let mut database = Some(Database::open(&database_path(data_dir))?);
     let options = RecoveryOptions::default().with_state::<Raft, _>(|_| Ok(database.take()));
     recovery::create_cluster::<Raft>(Source::Survivors(&survivors), dir, addresses, options)?;
     let [survivor] = survivors;

@@ -27,7 +27,7 @@ pub fn check(connection: &Connection, sql: &str, value_bytes_max: i32) -> Result
         let (p2, p3): (i64, i64) = (instruction.get(3)?, instruction.get(4)?);
         // See <https://sqlite.org/opcode.html>.
         let opcode = instruction.get_ref(1)?.as_str().unwrap_or_default();
-        let outputs = match opcode {
+        let output_registers = match opcode {
             "AggStep" | "AggValue" | "Column" | "Concat" | "Function" | "MakeRecord"
             | "PureFunc" | "VColumn" => p3..=p3,
             "RowData" | "SCopy" | "SorterData" => p2..=p2,
@@ -44,7 +44,7 @@ pub fn check(connection: &Connection, sql: &str, value_bytes_max: i32) -> Result
             }
             _ => continue,
         };
-        registers.extend(outputs.map(|register| (program_number, register)));
+        registers.extend(output_registers.map(|register| (program_number, register)));
         if value_bytes_max > LENGTH_MAX {
             let call = instruction.get_ref(5)?.as_str().unwrap_or_default();
             let only_copies = match opcode {

@@ -6,15 +6,15 @@ use rusqlite::hooks::{AuthAction, AuthContext};
 use std::collections::BTreeSet;
 
 /// The replica's own table; see `database`.
-pub const APPLIED: &str = "replica_applied";
+pub const APPLIED_TABLE: &str = "replica_applied";
 
 /// Virtual tables that keep all their state in the database file.
-const MODULES: &str = "fts3 fts4 fts4aux fts5 fts5vocab rtree rtree_i32";
+const ALLOWED_MODULES: &str = "fts3 fts4 fts4aux fts5 fts5vocab rtree rtree_i32";
 /// SQLite's own tables that are equal on all replicas, except for the column `rootpage`.
 const SYSTEM_TABLES: &str = "sqlite_master sqlite_schema sqlite_temp_master sqlite_sequence \
     sqlite_stat1 sqlite_stat4";
 /// Pragmas that read or write replicated state, or that last only for one transaction.
-const PRAGMAS: &str = "application_id defer_foreign_keys foreign_key_check foreign_key_list \
+const ALLOWED_PRAGMAS: &str = "application_id defer_foreign_keys foreign_key_check foreign_key_list \
     index_info index_list index_xinfo table_info table_list table_xinfo user_version";
 /// Settings that are equal on all replicas. They may be read, but not changed.
 const SETTINGS: &str = "encoding foreign_keys page_size";
@@ -92,15 +92,15 @@ pub fn check(context: AuthContext<'_>, mode: Mode, keyword: &str) -> Result<(), 
         | DropTable { table_name } => check_table(table_name, is_query),
         CreateView { .. } | Analyze { .. } | Reindex { .. } => Ok(()),
         DropIndex { .. } | DropTrigger { .. } | DropView { .. } | DropVtable { .. } => Ok(()),
-        CreateVtable { module_name, .. } if is_one_of(module_name, MODULES) => Ok(()),
+        CreateVtable { module_name, .. } if is_one_of(module_name, ALLOWED_MODULES) => Ok(()),
         CreateVtable { module_name, .. } => Err(format!(
-            "the module {module_name} is not allowed: use one of {MODULES}"
+            "the module {module_name} is not allowed: use one of {ALLOWED_MODULES}"
         )),
         Pragma {
             pragma_name: name,
             pragma_value: value,
         } => {
-            let is_allowed = is_one_of(name, PRAGMAS)
+            let is_allowed = is_one_of(name, ALLOWED_PRAGMAS)
                 || (value.is_none() && is_one_of(name, SETTINGS))
                 || (value.is_none() && is_query && is_one_of(name, LOCAL_PROPERTIES))
                 || (is_query && is_one_of(name, "integrity_check quick_check"))
@@ -117,8 +117,10 @@ pub fn check(context: AuthContext<'_>, mode: Mode, keyword: &str) -> Result<(), 
 
 fn check_table(name: &str, is_query: bool) -> Result<(), String> {
     let table = name.to_ascii_lowercase();
-    if table == APPLIED {
-        return Err(format!("the table {APPLIED} is reserved for replication"));
+    if table == APPLIED_TABLE {
+        return Err(format!(
+            "the table {APPLIED_TABLE} is reserved for replication"
+        ));
     }
     let is_local = (table.starts_with("sqlite_") && !is_one_of(&table, SYSTEM_TABLES))
         || is_one_of(&table, "dbstat pragma_data_version");

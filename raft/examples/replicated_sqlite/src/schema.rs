@@ -16,8 +16,8 @@ pub fn unbatched_tables(connection: &Connection) -> rusqlite::Result<Arc<BTreeSe
             WHERE v.rootpage = 0 AND instr(lower(t.name) || '_', lower(v.name) || '_') = 1";
     const SELECT_DEFERRED_TABLES: &str =
         "SELECT lower(name) FROM sqlite_schema WHERE type = 'table' AND sql LIKE '%DEFERRED%'";
-    let mut tables = BTreeSet::from_iter(names(connection, SELECT_VIRTUAL_TABLES)?);
-    for child_table in names(connection, SELECT_DEFERRED_TABLES)? {
+    let mut tables = BTreeSet::from_iter(select_table_names(connection, SELECT_VIRTUAL_TABLES)?);
+    for child_table in select_table_names(connection, SELECT_DEFERRED_TABLES)? {
         connection.pragma(None, "foreign_key_list", &child_table, |foreign_key| {
             tables.insert(foreign_key.get::<_, String>("table")?.to_ascii_lowercase());
             Ok(())
@@ -30,7 +30,7 @@ pub fn unbatched_tables(connection: &Connection) -> rusqlite::Result<Arc<BTreeSe
 /// The tables that hold rows. A virtual table has no root page: its content is in these.
 pub fn stored_tables(connection: &Connection) -> rusqlite::Result<Vec<String>> {
     let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0 ORDER BY rowid";
-    names(connection, sql)
+    select_table_names(connection, sql)
 }
 
 pub struct Column {
@@ -51,7 +51,7 @@ pub fn columns(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Col
     Ok(columns)
 }
 
-fn names(connection: &Connection, sql: &str) -> rusqlite::Result<Vec<String>> {
+fn select_table_names(connection: &Connection, sql: &str) -> rusqlite::Result<Vec<String>> {
     connection
         .prepare(sql)?
         .query_map([], |row| row.get(0))?

@@ -46,8 +46,11 @@ impl<'a> Script<'a> {
             let keyword = tokens[0].to_ascii_uppercase();
             let is_begin = keyword == "BEGIN";
             if is_begin || keyword == "COMMIT" || keyword == "END" {
-                let options = "TRANSACTION DEFERRED IMMEDIATE EXCLUSIVE";
-                if !tokens[1..].iter().all(|token| is_one_of(token, options)) {
+                let begin_keywords = "TRANSACTION DEFERRED IMMEDIATE EXCLUSIVE";
+                if !tokens[1..]
+                    .iter()
+                    .all(|token| is_one_of(token, begin_keywords))
+                {
                     return Err(rejection(sql, "syntax error: is a semicolon missing?"));
                 }
                 if is_begin == in_transaction {
@@ -82,11 +85,11 @@ impl<'a> Script<'a> {
     }
 
     pub fn is_read_only(&self) -> bool {
-        let writes = |kind: &Kind| matches!(kind, Kind::Write | Kind::VirtualTable { .. });
+        let is_write = |kind: &Kind| matches!(kind, Kind::Write | Kind::VirtualTable { .. });
         !self
             .statements
             .iter()
-            .any(|statement| writes(&statement.kind))
+            .any(|statement| is_write(&statement.kind))
     }
 }
 
@@ -145,14 +148,14 @@ fn classify_pragma(tokens: &[&str]) -> Result<Kind, &'static str> {
     let ([_, _, ".", name, "=" | "(", value, ..] | [_, name, "=" | "(", value, ..]) = tokens else {
         return Ok(Kind::Read);
     };
-    let switch = match unquote(value) {
+    let is_enabled = match unquote(value) {
         value if is_one_of(&value, "ON TRUE YES 1") => Ok(true),
         value if is_one_of(&value, "OFF FALSE NO 0") => Ok(false),
         _ => Err("the value must be ON or OFF"),
     };
     match unquote(name).to_ascii_lowercase().as_str() {
-        "foreign_keys" => switch.map(Kind::ForeignKeys),
-        "writable_schema" => switch.map(Kind::WritableSchema),
+        "foreign_keys" => is_enabled.map(Kind::ForeignKeys),
+        "writable_schema" => is_enabled.map(Kind::WritableSchema),
         "user_version" | "application_id" => Ok(Kind::Write),
         _ => Ok(Kind::Read),
     }
@@ -176,8 +179,8 @@ fn dumped_virtual_table(tokens: &[&str]) -> Option<Kind> {
     else {
         return None;
     };
-    let expected = "( type , name , tbl_name , rootpage , sql ) VALUES ( 'table' ,";
-    if !is_one_of(table, "sqlite_schema sqlite_master") || !starts_with(columns, expected) {
+    let expected_tokens = "( type , name , tbl_name , rootpage , sql ) VALUES ( 'table' ,";
+    if !is_one_of(table, "sqlite_schema sqlite_master") || !starts_with(columns, expected_tokens) {
         return None;
     }
     let sql = unquote(sql);
@@ -213,7 +216,7 @@ fn unquote(token: &str) -> String {
 
 /// Takes the next non-empty statement from `rest`, and returns its text and its tokens.
 fn next_statement<'a>(rest: &mut &'a str) -> Option<(&'a str, Vec<&'a str>)> {
-    let (mut statement_start, mut length, mut tokens) = (*rest, 0, Vec::new());
+    let (mut statement_start, mut statement_length, mut tokens) = (*rest, 0, Vec::new());
     while !rest.is_empty() {
         if tokens.is_empty() {
             statement_start = rest;
@@ -225,12 +228,12 @@ fn next_statement<'a>(rest: &mut &'a str) -> Option<(&'a str, Vec<&'a str>)> {
         }
         if token != ";" || is_in_trigger(&tokens) {
             tokens.push(token);
-            length = statement_start.len() - rest.len();
+            statement_length = statement_start.len() - rest.len();
         } else if !tokens.is_empty() {
             break;
         }
     }
-    (!tokens.is_empty()).then(|| (&statement_start[..length], tokens))
+    (!tokens.is_empty()).then(|| (&statement_start[..statement_length], tokens))
 }
 
 /// The body of a trigger contains semicolons, and ends with `; END`.

@@ -23,7 +23,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// How long a slow rejection is remembered, so that a client's retries do not occupy the leader.
 const REJECTION_LIFETIME: Duration = Duration::from_secs(60);
-const SLOW_TRIAL: Duration = Duration::from_millis(500);
+const SLOW_TRIAL_THRESHOLD: Duration = Duration::from_millis(500);
 
 /// The leader's side. It sends each text after its length, and gets one byte back if the text has
 /// stayed within the limits. Otherwise the child exits.
@@ -58,7 +58,7 @@ impl Trials {
         };
         let started_at = Instant::now();
         let outcome = exchange(&mut child, text);
-        if outcome.is_err() && started_at.elapsed() > SLOW_TRIAL {
+        if outcome.is_err() && started_at.elapsed() > SLOW_TRIAL_THRESHOLD {
             self.last_rejection = Some((text.to_vec(), Instant::now()));
         }
         match outcome {
@@ -105,11 +105,11 @@ pub fn timeout() -> Result<Duration, &'static str> {
 /// The child's side. Returns when the node has gone, also in the middle of a trial.
 pub fn serve(file: &Path, timeout: Duration) -> io::Result<()> {
     loop {
-        let mut length = [0; size_of::<usize>()];
-        if io::stdin().read_exact(&mut length).is_err() {
+        let mut length_prefix = [0; size_of::<usize>()];
+        if io::stdin().read_exact(&mut length_prefix).is_err() {
             return Ok(());
         }
-        let mut text = vec![0; usize::from_le_bytes(length)];
+        let mut text = vec![0; usize::from_le_bytes(length_prefix)];
         io::stdin().read_exact(&mut text)?;
         // A new page is written twice, and the log and a copy of the database need space too.
         let volume = rustix::fs::statvfs(file)?;

@@ -19,7 +19,7 @@ use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
-const KILLS: u64 = 40;
+const KILL_COUNT: u64 = 40;
 /// Longer than any step of these tests takes.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes of commands between checkpoints. Small, so that some kills interrupt a checkpoint.
@@ -74,33 +74,33 @@ async fn databases_stay_equal_however_often_nodes_are_killed() {
     .await
     .unwrap();
 
-    let (write_count, is_over) = (
+    let (write_count, should_stop) = (
         Arc::new(AtomicU64::new(0)),
         Arc::new(AtomicBool::new(false)),
     );
     let writers: Vec<_> = (0..4_u64)
         .map(|writer| {
             let (sessions, write_count) = (sessions.clone(), Arc::clone(&write_count));
-            let is_over = Arc::clone(&is_over);
+            let should_stop = Arc::clone(&should_stop);
             tokio::spawn(async move {
-                let mut numbers = BTreeSet::new();
+                let mut written_numbers = BTreeSet::new();
                 for number in (writer..).step_by(4) {
-                    if is_over.load(SeqCst) {
+                    if should_stop.load(SeqCst) {
                         break;
                     }
                     let text = format!("INSERT INTO numbers VALUES ({number}, 'number {number}')");
                     sql(&sessions, text).await.unwrap();
-                    numbers.insert(number.cast_signed());
+                    written_numbers.insert(number.cast_signed());
                     write_count.fetch_add(1, SeqCst);
                 }
-                numbers
+                written_numbers
             })
         })
         .collect();
 
-    for kill in 0..KILLS {
+    for kill_number in 0..KILL_COUNT {
         // Kill the node at an arbitrary point of its writes and snapshots.
-        let target_count = write_count.load(SeqCst) + 1 + kill * 7 % 23;
+        let target_count = write_count.load(SeqCst) + 1 + kill_number * 7 % 23;
         let wait_for_writes = timeout(TIMEOUT, async {
             while write_count.load(SeqCst) < target_count {
                 sleep(Duration::from_millis(1)).await;
@@ -108,12 +108,12 @@ async fn databases_stay_equal_however_often_nodes_are_killed() {
         });
         wait_for_writes
             .await
-            .unwrap_or_else(|_| panic!("no writes after {kill} kills"));
-        let node = NODES[(kill * 5 % 3) as usize];
+            .unwrap_or_else(|_| panic!("no writes after {kill_number} kills"));
+        let node = NODES[(kill_number * 5 % 3) as usize];
         nodes.kill(node);
         run(&nodes, node);
     }
-    is_over.store(true, SeqCst);
+    should_stop.store(true, SeqCst);
     let mut acknowledged_numbers = BTreeSet::new();
     for writer in writers {
         acknowledged_numbers.extend(writer.await.unwrap());
@@ -134,15 +134,15 @@ async fn databases_stay_equal_however_often_nodes_are_killed() {
         }
     });
     let contents = contents.await.expect("all nodes catch up");
-    println!("{KILLS} kills, {} rows", acknowledged_numbers.len());
+    println!("{KILL_COUNT} kills, {} rows", acknowledged_numbers.len());
     assert!(
         contents.iter().all(|content| *content == contents[0]),
         "databases differ"
     );
-    let rows: Vec<i64> = contents[0].1.iter().map(|(number, _)| *number).collect();
-    let distinct_numbers: BTreeSet<i64> = rows.iter().copied().collect();
+    let stored_numbers: Vec<i64> = contents[0].1.iter().map(|(number, _)| *number).collect();
+    let distinct_numbers: BTreeSet<i64> = stored_numbers.iter().copied().collect();
     assert_eq!(
-        rows.len(),
+        stored_numbers.len(),
         distinct_numbers.len(),
         "a command was executed twice"
     );
@@ -179,7 +179,7 @@ async fn databases_stay_equal_however_often_nodes_are_killed() {
         .unwrap();
     run(&recovered_nodes, NODES[0]);
     let count = recovered_nodes.ask(&["sql", "SELECT count(*) FROM numbers"]);
-    assert_eq!(count, Ok(rows.len().to_string()));
+    assert_eq!(count, Ok(stored_numbers.len().to_string()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -240,8 +240,8 @@ async fn queries_return_rows_and_nondeterministic_commands_are_rejected() {
 async fn texts_that_sqlite_cannot_interrupt_are_rejected() {
     let temp_dir = TempDir::new().unwrap();
     let (nodes, _) = start(&temp_dir.path().join("cluster"));
-    let ask = |text: &str| nodes.ask(&["sql", text]);
-    ask("CREATE TABLE t (x); INSERT INTO t VALUES (1)").unwrap();
+    let run_sql = |text: &str| nodes.ask(&["sql", text]);
+    run_sql("CREATE TABLE t (x); INSERT INTO t VALUES (1)").unwrap();
     let levels = (1..=40).map(|n| format!(", c{n} AS (SELECT x + x AS x FROM c{})", n - 1));
     let doubling_query = format!(
         "WITH c0 AS (SELECT x FROM t){} SELECT x FROM c40",
@@ -250,13 +250,13 @@ async fn texts_that_sqlite_cannot_interrupt_are_rejected() {
     let quadratic_query = "SELECT instr(hex(zeroblob(7000000)), hex(zeroblob(3000000)) || 'x')";
     for query in [doubling_query.as_str(), quadratic_query] {
         for text in [query.to_owned(), format!("INSERT INTO t {query}")] {
-            let reason = ask(&text).expect_err(&text);
+            let reason = run_sql(&text).expect_err(&text);
             assert!(
                 reason.contains("too much time, memory or space"),
                 "{reason}"
             );
         }
     }
-    ask("INSERT INTO t VALUES (2)").unwrap();
-    assert_eq!(ask("SELECT sum(x) FROM t"), Ok("3".into()));
+    run_sql("INSERT INTO t VALUES (2)").unwrap();
+    assert_eq!(run_sql("SELECT sum(x) FROM t"), Ok("3".into()));
 }

@@ -38,20 +38,20 @@ use tokio::{
 };
 
 const MEMORY_MAX_MIB: u64 = 300;
-const RESTART_MAX: Duration = Duration::from_secs(2);
+const RESTART_TIME_MAX: Duration = Duration::from_secs(2);
 /// Longer than any single step takes.
 const TIMEOUT: Duration = Duration::from_secs(1_800);
-const WRITERS: usize = 8;
+const WRITER_COUNT: usize = 8;
 const ROWS_PER_COMMAND: u64 = 8;
 const ROW_BYTES: u64 = 4_000;
 
-fn parameter(name: &str, default: u64) -> u64 {
+fn env_parameter(name: &str, default: u64) -> u64 {
     env::var(name).map_or(default, |value| value.parse().expect(name))
 }
 
-fn random(seed: u64, draw: u64) -> u64 {
+fn random(seed: u64, draw_number: u64) -> u64 {
     let mut hasher = DefaultHasher::new();
-    (seed, draw).hash(&mut hasher);
+    (seed, draw_number).hash(&mut hasher);
     hasher.finish()
 }
 
@@ -96,13 +96,13 @@ impl Nodes {
     fn sample_memory(&self) {
         for (node, child) in &*self.children.lock().unwrap() {
             let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap();
-            let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+            let peak_text = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
             // A process that has exited has no such line; `kill` reports it.
-            let Some(peak) = peak else { continue };
-            let peak = peak.trim_end_matches("kB").trim().parse().unwrap();
+            let Some(peak_text) = peak_text else { continue };
+            let peak_kib = peak_text.trim_end_matches("kB").trim().parse().unwrap();
             let mut peak_kib_by_node = self.peak_kib_by_node.lock().unwrap();
-            let highest = peak_kib_by_node.entry(*node).or_default();
-            *highest = (*highest).max(peak);
+            let highest_kib = peak_kib_by_node.entry(*node).or_default();
+            *highest_kib = (*highest_kib).max(peak_kib);
         }
     }
 
@@ -129,22 +129,27 @@ impl Drop for Nodes {
 #[derive(Default)]
 struct Load {
     started_commands: AtomicU64,
-    acknowledged: AtomicU64,
-    is_over: AtomicBool,
+    acknowledged_commands: AtomicU64,
+    should_stop: AtomicBool,
 }
 
 impl Load {
     fn bytes(&self) -> u64 {
-        self.acknowledged.load(SeqCst) * ROWS_PER_COMMAND * ROW_BYTES
+        self.acknowledged_commands.load(SeqCst) * ROWS_PER_COMMAND * ROW_BYTES
     }
 
-    /// Sends command number `n` no earlier than `n` times `pause` after `started_at`.
-    async fn write(self: Arc<Self>, sessions: SessionPool, started_at: Instant, pause: Duration) {
-        while !self.is_over.load(SeqCst) {
-            let number = self.started_commands.fetch_add(1, SeqCst);
-            sleep_until(started_at + pause.mul_f64(number as f64)).await;
+    /// Sends command number `n` no earlier than `n` times `command_interval` after `started_at`.
+    async fn write(
+        self: Arc<Self>,
+        sessions: SessionPool,
+        started_at: Instant,
+        command_interval: Duration,
+    ) {
+        while !self.should_stop.load(SeqCst) {
+            let command_number = self.started_commands.fetch_add(1, SeqCst);
+            sleep_until(started_at + command_interval.mul_f64(command_number as f64)).await;
             let row = |row| {
-                let word = format!("{:016x}", random(number, row));
+                let word = format!("{:016x}", random(command_number, row));
                 format!("('{}')", word.repeat(ROW_BYTES as usize / word.len()))
             };
             let rows: Vec<_> = (0..ROWS_PER_COMMAND).map(row).collect();
@@ -152,9 +157,9 @@ impl Load {
             match sessions.call(text).await {
                 Ok(response) => {
                     assert_eq!(response, "+");
-                    self.acknowledged.fetch_add(1, SeqCst);
+                    self.acknowledged_commands.fetch_add(1, SeqCst);
                 }
-                Err(error) => println!("command {number} has an unknown outcome: {error}"),
+                Err(error) => println!("command {command_number} has an unknown outcome: {error}"),
             }
         }
     }
@@ -163,11 +168,11 @@ impl Load {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes over ten minutes and 40 GB of disk space"]
 async fn a_large_database_needs_little_memory_and_survives_kills() {
-    let target_bytes = parameter("MEGABYTES", 5_000) * 1_000_000;
-    let duration = Duration::from_secs(parameter("DURATION", 600));
-    let replace_at_bytes = target_bytes / 100 * parameter("REPLACE_AT", 50);
-    let kills_min = parameter("KILLS", 10) as usize;
-    let seed = parameter("SEED", std::process::id().into());
+    let target_bytes = env_parameter("MEGABYTES", 5_000) * 1_000_000;
+    let duration = Duration::from_secs(env_parameter("DURATION", 600));
+    let replace_at_bytes = target_bytes / 100 * env_parameter("REPLACE_AT", 50);
+    let kills_min = env_parameter("KILLS", 10) as usize;
+    let seed = env_parameter("SEED", std::process::id().into());
 
     let mut addresses = free_addresses(4);
     let blank_address = addresses.pop().unwrap().to_string();
@@ -189,9 +194,11 @@ async fn a_large_database_needs_little_memory_and_survives_kills() {
     assert_eq!(create_result.unwrap(), "+");
 
     let (load, started_at) = (Arc::new(Load::default()), Instant::now());
-    let pause = duration.mul_f64((ROWS_PER_COMMAND * ROW_BYTES) as f64 / target_bytes as f64);
-    let write = |_| tokio::spawn(Arc::clone(&load).write(sessions.clone(), started_at, pause));
-    let writers: Vec<_> = (0..WRITERS).map(write).collect();
+    let command_interval =
+        duration.mul_f64((ROWS_PER_COMMAND * ROW_BYTES) as f64 / target_bytes as f64);
+    let write =
+        |_| tokio::spawn(Arc::clone(&load).write(sessions.clone(), started_at, command_interval));
+    let writers: Vec<_> = (0..WRITER_COUNT).map(write).collect();
     let log_progress = |event: String| {
         let (seconds, megabytes) = (started_at.elapsed().as_secs(), load.bytes() / 1_000_000);
         let peak = nodes
@@ -232,9 +239,9 @@ async fn a_large_database_needs_little_memory_and_survives_kills() {
             let is_last = restart_times.len() + 1 >= kills_min
                 && load.bytes() >= target_bytes
                 && started_at.elapsed() >= duration;
-            let draw = random(seed, restart_times.len() as u64);
-            sleep((duration / 30).mul_f64((draw % 1_000) as f64 / 1_000.0)).await;
-            let node = [node_1, node_2, blank_node][(draw / 1_000 % 3) as usize];
+            let random_bits = random(seed, restart_times.len() as u64);
+            sleep((duration / 30).mul_f64((random_bits % 1_000) as f64 / 1_000.0)).await;
+            let node = [node_1, node_2, blank_node][(random_bits / 1_000 % 3) as usize];
             nodes.kill(node);
             let restart_time = nodes.run(node).await;
             log_progress(format!(
@@ -245,7 +252,7 @@ async fn a_large_database_needs_little_memory_and_survives_kills() {
                 break;
             }
         }
-        load.is_over.store(true, SeqCst);
+        load.should_stop.store(true, SeqCst);
         for writer in writers {
             writer.await.unwrap();
         }
@@ -271,36 +278,39 @@ async fn a_large_database_needs_little_memory_and_survives_kills() {
 
     let rows = sessions.call("SELECT max(rowid) FROM documents").await;
     let rows = rows.unwrap();
-    let rows: u64 = str::from_utf8(&rows[1..]).unwrap().trim().parse().unwrap();
-    let [acknowledged_rows, attempted_rows] = [&load.acknowledged, &load.started_commands]
+    let row_count: u64 = str::from_utf8(&rows[1..]).unwrap().trim().parse().unwrap();
+    let [acknowledged_rows, attempted_rows] = [&load.acknowledged_commands, &load.started_commands]
         .map(|count| count.load(SeqCst) * ROWS_PER_COMMAND);
     let file_bytes = fs::metadata(database_file(blank_node)).unwrap().len();
     let peak_kib_by_node = nodes.peak_kib_by_node.lock().unwrap().clone();
     let last_restart_time = *restart_times.last().unwrap();
     restart_times.sort();
-    let (median, slowest) = (
+    let (median_restart, slowest_restart) = (
         restart_times[restart_times.len() / 2],
         restart_times[restart_times.len() - 1],
     );
-    println!("database: {file_bytes} bytes, {rows} rows, {acknowledged_rows} acknowledged");
-    for (node, peak) in &peak_kib_by_node {
-        println!("node {node}: peak resident memory {} MiB", peak >> 10);
+    println!("database: {file_bytes} bytes, {row_count} rows, {acknowledged_rows} acknowledged");
+    for (node, peak_kib) in &peak_kib_by_node {
+        println!("node {node}: peak resident memory {} MiB", peak_kib >> 10);
     }
     let kill_count = restart_times.len();
     println!(
-        "{kill_count} restarts: median {median:.2?}, slowest {slowest:.2?}, last {last_restart_time:.2?}"
+        "{kill_count} restarts: median {median_restart:.2?}, slowest {slowest_restart:.2?}, last {last_restart_time:.2?}"
     );
     println!("{report}");
 
     assert!(report.all_agree() && report.replicas.len() == 3);
-    let is_complete = (acknowledged_rows..=attempted_rows).contains(&rows);
+    let is_complete = (acknowledged_rows..=attempted_rows).contains(&row_count);
     assert!(is_complete, "rows were lost or duplicated");
     assert!(acknowledged_rows * ROW_BYTES >= target_bytes);
     assert_eq!(peak_kib_by_node.len(), 4, "every node was sampled");
     assert!(
         peak_kib_by_node
             .values()
-            .all(|peak| *peak < MEMORY_MAX_MIB << 10)
+            .all(|peak_kib| *peak_kib < MEMORY_MAX_MIB << 10)
     );
-    assert!(slowest <= RESTART_MAX, "a restart took {slowest:?}");
+    assert!(
+        slowest_restart <= RESTART_TIME_MAX,
+        "a restart took {slowest_restart:?}"
+    );
 }

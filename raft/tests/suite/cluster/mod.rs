@@ -12,15 +12,15 @@ use std::mem;
 
 pub(crate) type Node = manual_cluster::Node<Raft>;
 
-/// The configuration of `node` in a group of the voters 1 to `voters`.
-pub(crate) fn config(node: u16, voters: u16) -> Config {
+/// The configuration of `node` in a group of the voters 1 to `voter_count`.
+pub(crate) fn config(node: u16, voter_count: u16) -> Config {
     let member = |node| Member {
         node: NodeId(node),
         disk: Default::default(),
         context: Default::default(),
     };
     let members = Membership {
-        voters: (1..=voters).map(member).collect(),
+        voters: (1..=voter_count).map(member).collect(),
         ..Membership::default()
     };
     Config::new(NodeId(node), members)
@@ -91,10 +91,10 @@ impl NodeExt for Node {
 pub(crate) struct Group(pub(crate) Vec<Node>);
 
 impl Group {
-    /// A group of `voters` nodes that all know node 1 as their leader.
-    pub(crate) fn with_leader(voters: u16) -> Self {
-        let start = |node| Node::with_records(config(node, voters), []);
-        let mut group = Self((1..=voters).map(start).collect());
+    /// A group of `voter_count` nodes that all know node 1 as their leader.
+    pub(crate) fn with_leader(voter_count: u16) -> Self {
+        let start_node = |node| Node::with_records(config(node, voter_count), []);
+        let mut group = Self((1..=voter_count).map(start_node).collect());
         group.campaign(1);
         group.settle(|_, _| {});
         group

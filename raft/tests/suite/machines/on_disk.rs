@@ -20,7 +20,7 @@ struct OnDiskStore {
     disks: Disks,
     working_state: DiskState,
     bug: Option<DiskBug>,
-    flush: FlushMode,
+    flush_mode: FlushMode,
 }
 
 /// How the store implements `make_durable`.
@@ -53,7 +53,7 @@ impl OnDiskStore {
         Self::machine_test_with(bug, FlushMode::Unsupported)
     }
 
-    fn machine_test_with(bug: Option<DiskBug>, flush: FlushMode) -> MachineTest<Self> {
+    fn machine_test_with(bug: Option<DiskBug>, flush_mode: FlushMode) -> MachineTest<Self> {
         let begin_run = move || {
             let disks = Disks::default();
             move |node| Self {
@@ -61,7 +61,7 @@ impl OnDiskStore {
                 working_state: disks.borrow().get(&node).cloned().unwrap_or_default(),
                 disks: Rc::clone(&disks),
                 bug,
-                flush,
+                flush_mode,
             }
         };
         MachineTest::on_disk(begin_run, random_command)
@@ -107,7 +107,7 @@ impl StateMachine for OnDiskStore {
         if self.working_state.results.len() > 3 {
             self.working_state.results.pop_first();
         }
-        if self.working_state.store.writes.is_multiple_of(3) {
+        if self.working_state.store.write_count.is_multiple_of(3) {
             self.commit_transaction();
         }
         result
@@ -118,14 +118,18 @@ impl StateMachine for OnDiskStore {
     }
 
     fn make_durable(&mut self) -> Option<Index> {
-        match self.flush {
+        match self.flush_mode {
             FlushMode::Unsupported => return None,
             FlushMode::Pretended => return Some(self.working_state.applied),
             FlushMode::Immediately => self.commit_transaction(),
             FlushMode::Lagging => {}
         }
         let disks = self.disks.borrow();
-        Some(disks.get(&self.node).map_or(Index::ZERO, |s| s.applied))
+        Some(
+            disks
+                .get(&self.node)
+                .map_or(Index::ZERO, |saved_state| saved_state.applied),
+        )
     }
 
     fn applied_result(&self, index: Index) -> Option<Bytes> {
@@ -186,11 +190,15 @@ fn a_state_on_disk_has_each_command_applied_once() {
 
 #[test]
 fn replicas_on_disk_agree_whether_flushes_are_immediate_or_lag() {
-    for flush in [FlushMode::Immediately, FlushMode::Lagging] {
-        let totals = OnDiskStore::machine_test_with(None, flush).hold::<Raft>(0..100);
+    for flush_mode in [FlushMode::Immediately, FlushMode::Lagging] {
+        let totals = OnDiskStore::machine_test_with(None, flush_mode).hold::<Raft>(0..100);
         println!("{:?}, {:?}", totals.snapshots, totals.checks);
-        let (stored, received) = totals.snapshots;
-        assert!(stored > 500 && received > 10, "{:?}", totals.snapshots);
+        let (stored_count, received_count) = totals.snapshots;
+        assert!(
+            stored_count > 500 && received_count > 10,
+            "{:?}",
+            totals.snapshots
+        );
     }
 }
 

@@ -13,10 +13,10 @@ use std::time::Duration;
 fn agreed_leader_index(nodes: &[Running<Raft>]) -> Option<usize> {
     let leader_id = nodes[0].status().leader?;
     let ids = (1..=nodes.len() as u16).map(NodeId);
-    let agreed = nodes
+    let all_agree = nodes
         .iter()
         .all(|node| node.status().leader == Some(leader_id));
-    agreed.then(|| ids.take_while(|node| *node != leader_id).count())
+    all_agree.then(|| ids.take_while(|node| *node != leader_id).count())
 }
 
 /// RF-19: a call that arrived while its node was paused is checked against the time at which it is

@@ -40,16 +40,16 @@ async fn a_node_joins_by_one_call_and_counts_after_another_is_removed() {
         })
     };
     until("the new node knows that it votes", is_voter).await;
-    let contains = |text: &'static str| {
+    let has_value = |text: &'static str| {
         let slots = slots[3].clone();
         move || slots.0.lock().unwrap().values().any(|value| value == text)
     };
-    until("it has the values written before", contains("a1")).await;
+    until("it has the values written before", has_value("a1")).await;
 
     node.shutdown().await.unwrap();
     session.call("b2").await.unwrap();
     let node = join().await;
-    until("it has the values written meanwhile", contains("b2")).await;
+    until("it has the values written meanwhile", has_value("b2")).await;
 
     let operator = group.dir.operator().unwrap();
     let removal_result =
@@ -65,6 +65,6 @@ async fn a_node_joins_by_one_call_and_counts_after_another_is_removed() {
     until("it is let go", is_node_1_removed).await;
     drop(initial_members.remove(0));
     session.call("c3").await.unwrap();
-    until("it has the values written since", contains("c3")).await;
+    until("it has the values written since", has_value("c3")).await;
     node.shutdown().await.unwrap();
 }

@@ -28,7 +28,7 @@ async fn rf54_every_node_returns_the_latest_acknowledged_write() {
     }
     let mut session = group.session().await;
     let key = Bytes::from_static(b"x");
-    let mut follower_reads = 0;
+    let mut follower_read_count = 0;
     for value_byte in 0..30_u8 {
         let value = Bytes::copy_from_slice(&[value_byte]);
         let put = Operation::Put {
@@ -45,7 +45,7 @@ async fn rf54_every_node_returns_the_latest_acknowledged_write() {
                     let is_latest_value =
                         matches!(&result, Outcome::Value { value: v, .. } if *v == value);
                     assert!(is_latest_value, "node {} shows {result:?}", node.id());
-                    follower_reads += u32::from(node.id() != leader);
+                    follower_read_count += u32::from(node.id() != leader);
                 }
                 // An election on a busy machine: retry with the next value.
                 Answer::Refused(_) | Answer::Unknown => {}
@@ -53,7 +53,7 @@ async fn rf54_every_node_returns_the_latest_acknowledged_write() {
         }
     }
     assert!(
-        follower_reads > 20,
-        "{follower_reads} reads at nodes that do not lead"
+        follower_read_count > 20,
+        "{follower_read_count} reads at nodes that do not lead"
     );
 }

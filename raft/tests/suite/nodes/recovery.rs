@@ -133,9 +133,9 @@ fn a_group_continues_from_a_backup_and_from_a_survivor_and_does_nothing_twice() 
         for sequence in 21..=30 {
             assert_eq!(call(&client, sequence, b"add").await, sequence);
         }
-        let read_while_running = Survivor::read::<Raft>(&old_cluster.data(NodeId(1)));
+        let running_node_read_result = Survivor::read::<Raft>(&old_cluster.data(NodeId(1)));
         assert!(
-            read_while_running.is_err(),
+            running_node_read_result.is_err(),
             "a node that runs is no survivor"
         );
         for node in nodes {

@@ -6,9 +6,9 @@ use raft::Raft;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// `count` writes of 4 KiB over eight slots.
-async fn write(session: &mut Session, count: u32) {
-    for write_index in 0..count {
+/// `write_count` writes of 4 KiB over eight slots.
+async fn write(session: &mut Session, write_count: u32) {
+    for write_index in 0..write_count {
         let mut body = vec![write_index as u8; 4 << 10];
         body[0] = (write_index % 8) as u8;
         let response = session.call(body).await.expect("a majority is there");
@@ -137,7 +137,7 @@ fn an_interrupted_transfer_resumes_at_its_offset() {
         for slot in 0..64 {
             session.call(vec![slot; 16 << 10]).await.unwrap();
         }
-        let term = node_1.progress().leadership.epoch;
+        let epoch_before = node_1.progress().leadership.epoch;
 
         let link = LinkControl::new(7);
         let node_3 = group.start_with(3, &slots[2], |settings| {
@@ -180,7 +180,7 @@ fn an_interrupted_transfer_resumes_at_its_offset() {
         .await;
         assert_eq!(
             node_1.progress().leadership.epoch,
-            term,
+            epoch_before,
             "there was no election"
         );
     });

@@ -12,7 +12,7 @@ use super::{
 use rusqlite::types::{Null, Value};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-const COMMANDS: usize = 200;
+const COMMAND_COUNT: usize = 200;
 /// Low, so that generated loops end on both sides of the limit.
 const COMMAND_STEPS_MAX: u64 = 20_000;
 const HEAP_BYTES_MAX: usize = 8 << 20;
@@ -155,7 +155,7 @@ fn contents(database: &Database) -> Vec<Vec<Value>> {
         let Value::Text(table) = &row[0] else {
             panic!("{row:?} is not a name");
         };
-        let filter = if table == APPLIED {
+        let filter = if table == APPLIED_TABLE {
             "WHERE entry > 0"
         } else {
             ""
@@ -165,8 +165,8 @@ fn contents(database: &Database) -> Vec<Vec<Value>> {
     contents
 }
 
-/// Runs `work` with at most about 1 MiB of SQLite's heap free. Returns `None` if the node stops.
-fn with_little_memory<T>(random: &mut Random, work: impl FnOnce() -> T) -> Option<T> {
+/// Runs `operation` with at most about 1 MiB of SQLite's heap free. Returns `None` if the node stops.
+fn with_little_memory<T>(random: &mut Random, operation: impl FnOnce() -> T) -> Option<T> {
     const BLOCK: [u8; 2048] = [0; 2048];
     let (connection, block_count) = (
         Connection::open_in_memory().unwrap(),
@@ -183,13 +183,13 @@ fn with_little_memory<T>(random: &mut Random, work: impl FnOnce() -> T) -> Optio
     for block in 1..=random.below(max_blocks) {
         ballast.raw_bind_parameter(block, Null).unwrap();
     }
-    catch_unwind(AssertUnwindSafe(work)).ok()
+    catch_unwind(AssertUnwindSafe(operation)).ok()
 }
 
-fn check(seed: u64, is_short_of_memory: bool) {
+fn check_replicas_agree(seed: u64, is_short_of_memory: bool) {
     let mut random = Random(seed);
     let mut log: Vec<_> = SCHEMA.iter().map(|sql| random.expand(sql)).collect();
-    log.resize_with(COMMANDS, || random.command());
+    log.resize_with(COMMAND_COUNT, || random.command());
     let apply = |database: &mut Database| {
         let position = database.applied().0;
         let command = log[position as usize].as_bytes();
@@ -200,22 +200,22 @@ fn check(seed: u64, is_short_of_memory: bool) {
     steady_replica.set_owner("a");
     restarting_replica.set_owner(&"b".repeat(5_000));
 
-    let mut expected = Vec::new();
+    let mut expected_responses = Vec::new();
     for _ in &log {
-        expected.push(apply(&mut steady_replica));
+        expected_responses.push(apply(&mut steady_replica));
         if random.below(20) == 0 {
             steady_replica.end_batch();
         }
     }
-    let accepted_count = expected.iter().flatten().count();
+    let accepted_count = expected_responses.iter().flatten().count();
     assert!(
-        accepted_count > COMMANDS / 5,
+        accepted_count > COMMAND_COUNT / 5,
         "seed {seed}: only {accepted_count} commands succeed"
     );
 
     let (mut stop_count, mut survival_count) = (0, 0);
     while let Some(command) = log.get(restarting_replica.applied().0 as usize) {
-        let expected = &expected[restarting_replica.applied().0 as usize];
+        let expected = &expected_responses[restarting_replica.applied().0 as usize];
         let response = match is_short_of_memory && random.below(4) > 0 {
             true => with_little_memory(&mut random, || apply(&mut restarting_replica))
                 .inspect(|_| survival_count += 1),
@@ -268,12 +268,12 @@ fn seeds() -> std::ops::Range<u64> {
 
 #[test]
 fn a_replica_that_restarts_agrees_with_one_that_does_not() {
-    seeds().for_each(|seed| check(seed, false));
+    seeds().for_each(|seed| check_replicas_agree(seed, false));
 }
 
 #[test]
 fn a_replica_that_is_short_of_memory_agrees_or_stops() {
     with_heap_limit(HEAP_BYTES_MAX, || {
-        seeds().for_each(|seed| check(seed, true))
+        seeds().for_each(|seed| check_replicas_agree(seed, true))
     });
 }

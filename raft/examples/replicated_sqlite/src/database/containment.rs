@@ -9,12 +9,12 @@ use std::{env, process::Command, thread};
 
 /// Runs `test` with SQLite's heap limited. The limit applies to a whole process and cannot be
 /// raised, so the calling test is repeated in a child process.
-pub fn with_heap_limit(bytes: usize, test: impl FnOnce()) {
+pub fn with_heap_limit(heap_bytes_max: usize, test: impl FnOnce()) {
     const IS_CHILD: &str = "HAS_HEAP_LIMIT";
     if env::var_os(IS_CHILD).is_some() {
         let connection = Connection::open_in_memory().unwrap();
         connection
-            .pragma_update(None, "hard_heap_limit", bytes)
+            .pragma_update(None, "hard_heap_limit", heap_bytes_max)
             .unwrap();
         return test();
     }
@@ -39,9 +39,9 @@ fn statements_that_would_take_gigabytes_are_rejected() {
         let directory = Directory::new();
         let database = &mut directory.open();
         accept(database, "CREATE TABLE t (x)", "");
-        let endless_select = |first, next, result| {
+        let endless_select = |first_value, next_value, result| {
             format!(
-                "WITH r (s) AS (SELECT {first} UNION ALL SELECT {next} FROM r) SELECT {result} FROM r"
+                "WITH r (s) AS (SELECT {first_value} UNION ALL SELECT {next_value} FROM r) SELECT {result} FROM r"
             )
         };
         let wide_expression: Vec<_> = (0..120).map(|number| format!("s || {number}")).collect();

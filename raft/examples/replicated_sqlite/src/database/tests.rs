@@ -20,7 +20,7 @@ impl Directory {
     }
 
     /// Lists the files that do not belong to the open database.
-    fn copies(&self) -> Vec<String> {
+    fn leftover_files(&self) -> Vec<String> {
         let files = fs::read_dir(self.0.path()).unwrap();
         let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
         let database_files = ["sqlite", "sqlite-wal", "sqlite-shm", "sqlite.lock"];
@@ -50,14 +50,14 @@ fn send(database: &mut Database, text: &str) -> Result<String, String> {
 }
 
 #[track_caller]
-pub fn accept(database: &mut Database, text: &str, expected: &str) {
-    assert_eq!(send(database, text), Ok(expected.into()), "{text}");
+pub fn accept(database: &mut Database, text: &str, expected_rows: &str) {
+    assert_eq!(send(database, text), Ok(expected_rows.into()), "{text}");
 }
 
 #[track_caller]
-pub fn reject(database: &mut Database, text: &str, expected: &str) {
+pub fn reject(database: &mut Database, text: &str, expected_reason: &str) {
     let reason = send(database, text).expect_err(text);
-    assert!(reason.contains(expected), "{text}: {reason}");
+    assert!(reason.contains(expected_reason), "{text}: {reason}");
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn failed_copy_leaves_no_files() {
         fs::write(directory.0.path().join(leftover), "half").unwrap();
     }
     let mut database = directory.open();
-    assert_eq!(directory.copies(), [""; 0]);
+    assert_eq!(directory.leftover_files(), [""; 0]);
 
     // An operator starts the same node twice.
     let copy = directory.0.path().join("sqlite.restored");
@@ -102,7 +102,7 @@ fn failed_copy_leaves_no_files() {
         .unwrap();
     let copy_result = Backup::copy(&database.writer.connection, &database.file);
     assert!(copy_result.is_err());
-    assert_eq!(directory.copies(), [""; 0]);
+    assert_eq!(directory.leftover_files(), [""; 0]);
     database
         .writer
         .connection
@@ -114,7 +114,7 @@ fn failed_copy_leaves_no_files() {
     }));
     let restore_result = catch_unwind(AssertUnwindSafe(|| database.restore(chunks)));
     assert!(restore_result.is_err());
-    assert_eq!(directory.copies(), [""; 0]);
+    assert_eq!(directory.leftover_files(), [""; 0]);
     let garbage_restore_result = database.restore(["no database".into()].into_iter());
     assert_eq!(
         garbage_restore_result,
@@ -132,7 +132,7 @@ fn failed_copy_leaves_no_files() {
     copy.restore(database.snapshot()).unwrap();
     assert_eq!(copy.applied(), Index(1));
     assert_eq!(
-        (directory.copies(), other_directory.copies()),
+        (directory.leftover_files(), other_directory.leftover_files()),
         (vec![], vec![])
     );
 }
@@ -160,7 +160,7 @@ fn deterministic_error_is_a_rejection() {
                   CREATE TABLE people (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT UNIQUE); \
                   INSERT INTO people (name) VALUES ('Ada')";
     assert_eq!(apply(&mut database, create_tables_sql), Ok(String::new()));
-    for (text, expected) in [
+    for (text, expected_reason) in [
         // For these, SQLite returns the error codes of a corrupt file and of a full disk.
         (
             "INSERT INTO words (words) VALUES ('integrity-check')",
@@ -190,7 +190,7 @@ fn deterministic_error_is_a_rejection() {
         ),
     ] {
         let reason = apply(&mut database, text).expect_err(text);
-        assert!(reason.contains(expected), "{reason}");
+        assert!(reason.contains(expected_reason), "{reason}");
     }
     assert_eq!(
         apply(
@@ -350,7 +350,7 @@ fn a_dump_loads_completely_or_not_at_all() {
 fn empty_rows_are_returned() {
     let directory = Directory::new();
     let database = directory.open();
-    for (query, expected) in [
+    for (query, expected_rows) in [
         ("SELECT 1 WHERE 0", ""),
         ("SELECT ''", "\n"),
         ("VALUES (''), (''), ('a')", "\n\na\n"),
@@ -358,7 +358,11 @@ fn empty_rows_are_returned() {
         ("SELECT ''; SELECT 'a' || char(10)", "\na\n\n"),
     ] {
         let response = database.read(Index::ZERO, query.as_bytes());
-        assert_eq!(response::decode(&response), Ok(expected.into()), "{query}");
+        assert_eq!(
+            response::decode(&response),
+            Ok(expected_rows.into()),
+            "{query}"
+        );
     }
 }
 
@@ -448,7 +452,7 @@ fn a_rejection_names_its_reason_and_its_statement() {
 fn ordinary_sql_works() {
     let directory = Directory::new();
     let database = &mut directory.open();
-    for (text, rows) in [
+    for (text, expected_rows) in [
         (
             "BEGIN; CREATE TABLE t (id INTEGER PRIMARY KEY, x); PRAGMA user_version = 3; END",
             "",
@@ -502,7 +506,7 @@ fn ordinary_sql_works() {
         ("CREATE TABLE w (x REFERENCES replica_applied (answer))", ""),
         ("PRAGMA foreign_keys = OFF; INSERT INTO w VALUES (x'')", ""),
     ] {
-        accept(database, text, rows);
+        accept(database, text, expected_rows);
     }
 }
 
@@ -539,8 +543,10 @@ fn a_runaway_statement_is_stopped() {
     let database = &mut directory.open();
     database.command_steps = 100_000;
     accept(database, "CREATE TABLE t (x)", "");
-    let endless_select = |next| {
-        format!("WITH n (x) AS (SELECT 1 UNION ALL SELECT {next} FROM n) SELECT count(x) FROM n")
+    let endless_select = |next_value| {
+        format!(
+            "WITH n (x) AS (SELECT 1 UNION ALL SELECT {next_value} FROM n) SELECT count(x) FROM n"
+        )
     };
     reject(
         database,
