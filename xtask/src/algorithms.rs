@@ -176,7 +176,7 @@ pub(crate) fn parse_list(list: &str, names: &[&'static str]) -> anyhow::Result<V
     Ok(chosen_algorithms)
 }
 
-/// The `chosen_algorithms` algorithms for which `is_supported` holds. `rule` states that condition for the error
+/// The `chosen_algorithms` for which `is_supported` holds. `rule` states that condition for the error
 /// message. If `list` was `all`, the others are skipped.
 ///
 /// # Errors
