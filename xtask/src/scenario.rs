@@ -132,18 +132,21 @@ impl Scenario {
             [] => Ok((self.player.play)(&self.script)),
             [first_error, other_errors @ ..] => {
                 let (file, line) = (self.file.display(), first_error.line);
-                let mut text = format!(
+                let mut message = format!(
                     "{file}:{line}: `{}`: {}",
                     first_error.text, first_error.reason
                 );
                 if !other_errors.is_empty() {
-                    let lines: Vec<_> = other_errors
+                    let line_numbers: Vec<_> = other_errors
                         .iter()
                         .map(|error| error.line.to_string())
                         .collect();
-                    text.push_str(&format!("; nor can line {} be read", lines.join(", ")));
+                    message.push_str(&format!(
+                        "; nor can line {} be read",
+                        line_numbers.join(", ")
+                    ));
                 }
-                Err(refusal(text))
+                Err(refusal(message))
             }
         }
     }
@@ -284,8 +287,8 @@ fn load_if_path(all_scenarios: &[Scenario], name: &str) -> anyhow::Result<Option
 /// Loads a scenario file, once per algorithm that runs it.
 fn load_scenarios(file: &Path) -> anyhow::Result<Vec<Scenario>> {
     let text = read(file)?;
-    let names = PLAYERS.iter().map(|player| player.name).collect::<Vec<_>>();
-    let script = names::resolve_script(file, scenario::script(&text), &names)?;
+    let algorithm_names = PLAYERS.iter().map(|player| player.name).collect::<Vec<_>>();
+    let script = names::resolve_script(file, scenario::script(&text), &algorithm_names)?;
     let scenario_on = |player: Player| Scenario::new(file, player, &script);
     Ok(players_for_file(file, &script)
         .into_iter()
@@ -297,9 +300,14 @@ fn load_scenarios(file: &Path) -> anyhow::Result<Vec<Scenario>> {
 /// parse the most of its lines.
 fn players_for_file(path: &Path, script: &str) -> Vec<Player> {
     let declared_players = script.lines().find_map(|line| {
-        let names = line.strip_prefix("algorithm ")?.split('#').next()?;
-        let player = |name| PLAYERS.iter().find(|player| player.name == name).copied();
-        Some(names.split(' ').filter_map(player).collect())
+        let listed_algorithms = line.strip_prefix("algorithm ")?.split('#').next()?;
+        let find_player = |name| PLAYERS.iter().find(|player| player.name == name).copied();
+        Some(
+            listed_algorithms
+                .split(' ')
+                .filter_map(find_player)
+                .collect(),
+        )
     });
     let testdata_dir = path
         .parent()

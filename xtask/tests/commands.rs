@@ -198,7 +198,7 @@ fn certificates_are_not_overwritten_and_world_readable_key_is_rejected() {
         Some(2)
     );
 
-    let config = directory.path().join("node.toml");
+    let config_path = directory.path().join("node.toml");
     let config_text = r#"
 algorithm = "raft"
 node = 1
@@ -212,12 +212,12 @@ authority = "ca.pem"
 node = 1
 address = "127.0.0.1:1"
 "#;
-    fs::write(&config, config_text).expect("the test directory is writable");
-    let config = config.to_str().expect("the path is text");
+    fs::write(&config_path, config_text).expect("the test directory is writable");
+    let config_path = config_path.to_str().expect("the path is text");
     // The directory is not formatted: a node that lost its disk must not start as if it were new.
-    let unformatted_output = xtask(&["node", "--config", config]);
+    let unformatted_output = xtask(&["node", "--config", config_path]);
     assert_eq!(unformatted_output.status.code(), Some(2));
-    let format_output = xtask(&["node", "--config", config, "--format"]);
+    let format_output = xtask(&["node", "--config", config_path, "--format"]);
     assert!(
         format_output.status.success(),
         "{}",
@@ -226,9 +226,9 @@ address = "127.0.0.1:1"
     let wal_output = xtask(&["wal", directory.path().join("data").to_str().expect("text")]);
     assert!(wal_output.status.success(), "{}", text(&wal_output.stderr));
 
-    let key = directory.path().join("node-1.key");
-    fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).expect("it is ours");
-    let exposed_key_output = xtask(&["node", "--config", config]);
+    let key_path = directory.path().join("node-1.key");
+    fs::set_permissions(&key_path, fs::Permissions::from_mode(0o644)).expect("it is ours");
+    let exposed_key_output = xtask(&["node", "--config", config_path]);
     assert_eq!(exposed_key_output.status.code(), Some(2));
     assert!(
         text(&exposed_key_output.stderr).contains("chmod 600"),
@@ -306,16 +306,16 @@ fn a_seed_replays_to_the_same_trace() {
             "3",
         ])
     };
-    let trace = |output: &Output| -> Vec<String> {
+    let trace_of = |output: &Output| -> Vec<String> {
         let lines = text(&output.stdout).lines();
         lines
             .take_while(|line| !line.starts_with("paxos:"))
             .map(str::to_owned)
             .collect()
     };
-    let (first, second) = (replay(), replay());
-    assert!(trace(&first).len() > 100);
-    assert_eq!(trace(&first), trace(&second));
+    let (first_output, second_output) = (replay(), replay());
+    assert!(trace_of(&first_output).len() > 100);
+    assert_eq!(trace_of(&first_output), trace_of(&second_output));
 }
 
 #[test]
@@ -378,12 +378,16 @@ fn a_scenario_that_fails_is_not_drawn_and_warns() {
 #[test]
 fn a_cluster_survives_a_kill_and_leaves_no_process_behind() {
     let directory = TestDir::new();
-    let line = "cluster --algorithm paxos --duration 2 --warmup 0 --clients 4 --keys 100 \
+    let command_line = "cluster --algorithm paxos --duration 2 --warmup 0 --clients 4 --keys 100 \
                 --read-ratio 0.3 --seed 7 --fault kill:3@500ms+500ms --json --out";
     let mut pid = 0;
     let output = retry_until_costs_known(|| {
         let child = Command::new(env!("CARGO_BIN_EXE_xtask"))
-            .args(line.split_whitespace().chain([directory.path_str()]))
+            .args(
+                command_line
+                    .split_whitespace()
+                    .chain([directory.path_str()]),
+            )
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
@@ -425,9 +429,13 @@ fn a_cluster_survives_a_kill_and_leaves_no_process_behind() {
 #[test]
 fn a_killed_command_leaves_no_process_behind() {
     let directory = TestDir::new();
-    let line = "cluster --algorithm paxos --duration 600 --clients 1 --out";
+    let command_line = "cluster --algorithm paxos --duration 600 --clients 1 --out";
     let mut child = Command::new(env!("CARGO_BIN_EXE_xtask"))
-        .args(line.split_whitespace().chain([directory.path_str()]))
+        .args(
+            command_line
+                .split_whitespace()
+                .chain([directory.path_str()]),
+        )
         // A killed command leaves the nodes' files, which go with this directory.
         .env("CARGO_TARGET_DIR", directory.path_str())
         .stdout(Stdio::null())
@@ -458,22 +466,26 @@ fn a_cluster_continues_when_its_program_is_replaced() {
         .args([env!("CARGO_BIN_EXE_xtask").as_ref(), program.as_os_str()])
         .status();
     assert!(copy_status.expect("there is a `cp`").success());
-    let line = "cluster --algorithm paxos --duration 1 --warmup 0 --clients 2 --keys 10 \
+    let command_line = "cluster --algorithm paxos --duration 1 --warmup 0 --clients 2 --keys 10 \
                 --fault kill:3@200ms+200ms --out";
     let child = Command::new(&program)
-        .args(line.split_whitespace().chain([directory.path_str()]))
+        .args(
+            command_line
+                .split_whitespace()
+                .chain([directory.path_str()]),
+        )
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()
         .expect("it can be run");
     let node_pattern = format!("-{}-0/node-1.toml", child.id());
-    let has_name = |pid: Pid| {
+    let has_program_name = |pid: Pid| {
         let name = fs::read_to_string(format!("/proc/{}/comm", pid.as_raw_nonzero()));
         name.is_ok_and(|name| name == "measured\n")
     };
     block_until("a node has the program's name", || {
         let nodes = faults::node_processes(&node_pattern);
-        nodes.into_iter().any(|(pid, _)| has_name(pid))
+        nodes.into_iter().any(|(pid, _)| has_program_name(pid))
     });
     fs::remove_file(&program).expect("it is ours");
     fs::write(&program, "another version").expect("it is ours");
@@ -502,13 +514,13 @@ fn compare_fails_only_for_regressions() {
     let sample = include_str!("../../bench/testdata/report.json");
     let mut report: serde_json::Value = serde_json::from_str(sample).expect("it is JSON");
     let run = report["runs"][0].clone();
-    let mut write_report = |name: &str, ops: f64| {
+    let mut write_report = |name: &str, ops_per_second: f64| {
         let runs = (0..7).map(|repetition| {
             let mut run = run.clone();
             run["repetition"] = repetition.into();
             run["check"] = serde_json::Value::Null;
             run["verdict"]["valid"] = true.into();
-            run["throughput_ops"] = (ops + f64::from(repetition)).into();
+            run["throughput_ops"] = (ops_per_second + f64::from(repetition)).into();
             run
         });
         report["runs"] = runs.collect();
@@ -518,7 +530,8 @@ fn compare_fails_only_for_regressions() {
         path.to_str().expect("the path is text").to_owned()
     };
     let (fast_report, slow_report) = (write_report("a", 10_000.0), write_report("b", 9_000.0));
-    let compare = |a: &str, b: &str| xtask(&["compare", a, b, "--fail-above", "5"]);
+    let compare =
+        |before: &str, after: &str| xtask(&["compare", before, after, "--fail-above", "5"]);
     let regression_output = compare(&fast_report, &slow_report);
     assert_eq!(regression_output.status.code(), Some(1));
     assert!(text(&regression_output.stderr).contains("operations/s is 10.0 % worse"));
@@ -564,9 +577,9 @@ fn nodes_run_on_named_hosts_and_leave_nothing_there() {
         "good",
         &format!("127.0.0.1 ssh=a {host_options}\n127.0.0.1 ssh=b {host_options}\n"),
     );
-    let line = "cluster --algorithm raft --duration 1 --warmup 0 --clients 4 --json \
+    let command_line = "cluster --algorithm raft --duration 1 --warmup 0 --clients 4 --json \
                 --fault kill:leader@300ms+200ms --hosts";
-    let args: Vec<&str> = line.split_whitespace().collect();
+    let args: Vec<&str> = command_line.split_whitespace().collect();
     let report_dir = directory.path().join("report");
     let extra_args = ["--ssh", ssh.to_str().expect("text"), "--out"];
     let extra_args = extra_args
@@ -592,7 +605,7 @@ fn nodes_run_on_named_hosts_and_leave_nothing_there() {
     let leftovers: Vec<_> = fs::read_dir(&remote_dir).expect("it was made").collect();
     assert!(leftovers.is_empty(), "{leftovers:?}");
 
-    for (name, hosts_text, expected) in [
+    for (name, hosts_text, expected_error) in [
         (
             "lost",
             "127.0.0.1 ssh=nowhere\n".to_owned(),
@@ -620,6 +633,6 @@ fn nodes_run_on_named_hosts_and_leave_nothing_there() {
             .unwrap_or_default()
             .to_owned();
         assert_eq!(output.status.code(), Some(2), "{stderr}");
-        assert!(stderr.contains(expected), "{stderr}");
+        assert!(stderr.contains(expected_error), "{stderr}");
     }
 }

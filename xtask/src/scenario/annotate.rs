@@ -8,9 +8,9 @@ pub(super) fn annotate(script: &str, algorithm: &str, transcript: &str) -> Strin
         .map(|line| split_step_and_comment(line, algorithm))
         .collect();
     let mut remaining_steps = &script[..];
-    let mut text = String::new();
+    let mut annotated_transcript = String::new();
     for event_line in transcript.lines() {
-        text.push_str(event_line);
+        annotated_transcript.push_str(event_line);
         let first_word = |step: &str| step.split_whitespace().next().map(str::to_owned);
         let step = event_line.strip_prefix("> ").and_then(first_word);
         // Match on the first word only: the transcript rewords some steps and omits others, such as
@@ -18,23 +18,30 @@ pub(super) fn annotate(script: &str, algorithm: &str, transcript: &str) -> Strin
         let is_match =
             |(script_step, _): &(&str, _)| step.is_some() && first_word(script_step) == step;
         if let Some(index) = remaining_steps.iter().position(is_match) {
-            let notes: Vec<_> = remaining_steps[..index]
+            let preceding_comments: Vec<_> = remaining_steps[..index]
                 .iter()
                 .map(|(_, comment)| *comment)
                 .collect();
-            let notes = notes.into_iter().filter(|comment| !comment.is_empty());
-            let notes: String = notes.map(|comment| format!("# {comment}\n")).collect();
-            if !notes.is_empty() {
-                text.insert_str(text.len() - event_line.len(), &format!("\n{notes}"));
+            let preceding_comments = preceding_comments
+                .into_iter()
+                .filter(|comment| !comment.is_empty());
+            let preceding_comments: String = preceding_comments
+                .map(|comment| format!("# {comment}\n"))
+                .collect();
+            if !preceding_comments.is_empty() {
+                annotated_transcript.insert_str(
+                    annotated_transcript.len() - event_line.len(),
+                    &format!("\n{preceding_comments}"),
+                );
             }
             if !remaining_steps[index].1.is_empty() {
-                text.push_str(&format!("  # {}", remaining_steps[index].1));
+                annotated_transcript.push_str(&format!("  # {}", remaining_steps[index].1));
             }
             remaining_steps = &remaining_steps[index + 1..];
         }
-        text.push('\n');
+        annotated_transcript.push('\n');
     }
-    text
+    annotated_transcript
 }
 
 /// Splits a line into step and comment. Both are empty if the line is for another algorithm.

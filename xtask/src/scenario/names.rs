@@ -12,9 +12,13 @@ use std::path::Path;
 /// # Errors
 /// A refusal that names the line with an unknown algorithm. Such a step would never run, and an
 /// expectation would pass unchecked.
-pub(super) fn resolve_script(file: &Path, script: &str, names: &[&str]) -> anyhow::Result<String> {
+pub(super) fn resolve_script(
+    file: &Path,
+    script: &str,
+    algorithm_names: &[&str],
+) -> anyhow::Result<String> {
     let lines = script.lines().enumerate().map(|(index, line)| {
-        let resolved_line = resolve_line(line, names);
+        let resolved_line = resolve_line(line, algorithm_names);
         resolved_line.map_err(|error| {
             let (file, line) = (file.display(), line.trim());
             refusal(format!("{file}:{}: `{line}`: {error}", index + 1))
@@ -28,12 +32,12 @@ pub(super) fn resolve_script(file: &Path, script: &str, names: &[&str]) -> anyho
 /// a registry does not provide.
 const CUSTOM_ALGORITHM_HINT: &str = "a scenario for one of your own is played by a test that calls `consensus_core::sim::scenario::play`";
 
-fn resolve_line(line: &str, names: &[&str]) -> Result<String, String> {
+fn resolve_line(line: &str, algorithm_names: &[&str]) -> Result<String, String> {
     let (step, comment) = line.split_at(line.find('#').unwrap_or(line.len()));
     let resolve_name = |word| {
-        known(word, names).ok_or_else(|| {
-            let known_names = names.join(", ");
-            let hint = match meant(word, names.iter().copied()) {
+        known(word, algorithm_names).ok_or_else(|| {
+            let known_names = algorithm_names.join(", ");
+            let hint = match meant(word, algorithm_names.iter().copied()) {
                 empty if empty.is_empty() => format!("; {CUSTOM_ALGORITHM_HINT}"),
                 suggestion => suggestion,
             };
@@ -52,7 +56,10 @@ fn resolve_line(line: &str, names: &[&str]) -> Result<String, String> {
                 }
             }
             if resolved_names.is_empty() {
-                return Err(format!("name one of {}, or several", names.join(", ")));
+                return Err(format!(
+                    "name one of {}, or several",
+                    algorithm_names.join(", ")
+                ));
             }
             format!("algorithm {}", resolved_names.join(" "))
         }

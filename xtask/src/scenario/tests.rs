@@ -25,8 +25,13 @@ fn unambiguous_prefix_selects_a_scenario() {
         })
         .into();
     let select = |name| {
-        let chosen = select_scenarios(&all_scenarios, name)?;
-        Ok::<_, anyhow::Error>(chosen.iter().map(|s| s.name.clone()).collect::<Vec<_>>())
+        let selected_scenarios = select_scenarios(&all_scenarios, name)?;
+        Ok::<_, anyhow::Error>(
+            selected_scenarios
+                .iter()
+                .map(|s| s.name.clone())
+                .collect::<Vec<_>>(),
+        )
     };
     assert_eq!(select("px01").expect("clear"), ["px01_one"]);
     assert_eq!(select("px02_two").expect("whole"), ["px02_two"]);
@@ -131,16 +136,16 @@ fn algorithm_names_tolerate_case_and_spacing() {
     }
     let two_algorithm_script = ELECTION_SCRIPT.replace("raft", "Raft, Multi-Paxos raft # both");
     let scenarios = load_text(&two_algorithm_script).expect("both are known");
-    let names: Vec<_> = scenarios
+    let algorithm_names: Vec<_> = scenarios
         .iter()
         .map(|candidate| candidate.player.name)
         .collect();
-    assert_eq!(names, ["raft", "multipaxos"]);
+    assert_eq!(algorithm_names, ["raft", "multipaxos"]);
     for scenario in &scenarios {
         let result = scenario.play().expect("it can be read");
         result.expect("it plays");
     }
-    for (line, expected) in [
+    for (line, expected_error) in [
         (
             "on rfat expect leader a",
             ":3: `on rfat expect leader a`: `rfat` is not an algorithm",
@@ -154,7 +159,7 @@ fn algorithm_names_tolerate_case_and_spacing() {
     ] {
         let text = ELECTION_SCRIPT.replace("nodes 3", line);
         let error = play(&text).expect_err(line).to_string();
-        assert!(error.contains(expected), "{error}");
+        assert!(error.contains(expected_error), "{error}");
     }
 }
 
@@ -164,10 +169,10 @@ fn a_script_ends_at_four_dashes_alone_on_a_line() {
     play(&script_with_transcript)
         .expect("it can be read")
         .expect("it plays");
-    for row in ["-----", "---- later", "----> b"] {
-        let text = format!("{ELECTION_SCRIPT}{row}\nexpect leader b\n");
-        let error = play(&text).expect_err(row).to_string();
-        assert!(error.contains(&format!(":6: `{row}`")), "{error}");
+    for dash_line in ["-----", "---- later", "----> b"] {
+        let text = format!("{ELECTION_SCRIPT}{dash_line}\nexpect leader b\n");
+        let error = play(&text).expect_err(dash_line).to_string();
+        assert!(error.contains(&format!(":6: `{dash_line}`")), "{error}");
     }
 }
 

@@ -123,7 +123,7 @@ impl Run {
     /// Situations that no whole-node seed has reached.
     pub(crate) fn never_reached(&self) -> Vec<&str> {
         let situations = self.whole_node.iter().flat_map(|run| &run.situations);
-        let missed_situations = situations.filter(|(_, seeds)| **seeds == 0);
+        let missed_situations = situations.filter(|(_, seed_count)| **seed_count == 0);
         missed_situations
             .map(|(situation, _)| situation.as_str())
             .collect()
@@ -165,18 +165,24 @@ impl Run {
                 many => format!("{many} violations"),
             }
         );
-        let names = self.never_checked();
-        if !names.is_empty() {
-            summary.push_str(&format!("; never checked: {}", names.join(", ")));
+        let unchecked_properties = self.never_checked();
+        if !unchecked_properties.is_empty() {
+            summary.push_str(&format!(
+                "; never checked: {}",
+                unchecked_properties.join(", ")
+            ));
         }
-        let names = self.never_injected();
-        if !names.is_empty() {
-            summary.push_str(&format!("; never injected: {}", names.join(", ")));
+        let uninjected_faults = self.never_injected();
+        if !uninjected_faults.is_empty() {
+            summary.push_str(&format!(
+                "; never injected: {}",
+                uninjected_faults.join(", ")
+            ));
         }
         if self.assumptions == Assumptions::Outside {
-            let expected_violations = self.expected.len();
+            let expected_violation_count = self.expected.len();
             summary.push_str(&format!(
-                "; outside its assumptions: {expected_violations} seeds end as expected of it"
+                "; outside its assumptions: {expected_violation_count} seeds end as expected of it"
             ));
         }
         summary

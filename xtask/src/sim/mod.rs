@@ -237,17 +237,18 @@ fn parse_fault_kinds(
     if list.trim().eq_ignore_ascii_case("none") {
         return Ok(Vec::new());
     }
-    let invalid = |reason: String| refusal(format!("invalid --faults '{list}': {reason}"));
+    let invalid_faults_error =
+        |reason: String| refusal(format!("invalid --faults '{list}': {reason}"));
     let kinds = FaultKind::list(list).map_err(|error| {
         let kind_names = supported_faults.iter().map(|kind| kind.word());
         let suggestion = match &error {
             FaultError::UnknownKind(word) => algorithms::meant(word, kind_names),
             _ => String::new(),
         };
-        invalid(format!("{error}{suggestion}"))
+        invalid_faults_error(format!("{error}{suggestion}"))
     })?;
     match kinds.iter().find(|kind| !supported_faults.contains(kind)) {
-        Some(kind) => Err(invalid(format!(
+        Some(kind) => Err(invalid_faults_error(format!(
             "{kind} needs real processes; the simulator knows {}",
             supported_faults
                 .iter()
@@ -290,34 +291,35 @@ impl AlgorithmRun<'_> {
     }
 
     /// The command that replays one seed exactly as it was run here.
-    fn replay_command(&self, name: &str, faults: Option<&str>, seed: u64) -> String {
-        let mut line = format!("cargo xtask sim --algorithm {name} --seed {seed}");
+    fn replay_command(&self, algorithm_name: &str, faults: Option<&str>, seed: u64) -> String {
+        let mut command_line =
+            format!("cargo xtask sim --algorithm {algorithm_name} --seed {seed}");
         if self.flags.whole_node {
-            line.push_str(" --whole-node");
+            command_line.push_str(" --whole-node");
         }
         if let Some(bug) = self.flags.plant {
-            line.push_str(&format!(" --plant {}", bug.name()));
+            command_line.push_str(&format!(" --plant {}", bug.name()));
         }
         if self.flags.coordinator == Coordinator::Replicated {
-            line.push_str(" --coordinator replicated");
+            command_line.push_str(" --coordinator replicated");
         }
         if let Some(shards) = self.flags.shards {
-            line.push_str(&format!(" --shards {shards}"));
+            command_line.push_str(&format!(" --shards {shards}"));
         }
         if let Some(groups) = self.flags.groups {
-            line.push_str(&format!(" --groups {groups}"));
+            command_line.push_str(&format!(" --groups {groups}"));
         }
         if let Some(nodes) = self.flags.nodes {
-            line.push_str(&format!(" --nodes {nodes}"));
+            command_line.push_str(&format!(" --nodes {nodes}"));
         }
         if self.flags.operations != 200 {
-            line.push_str(&format!(" --operations {}", self.flags.operations));
+            command_line.push_str(&format!(" --operations {}", self.flags.operations));
         }
         if let Some(faults) = faults {
-            line.push_str(&format!(" --faults {faults}"));
+            command_line.push_str(&format!(" --faults {faults}"));
         }
-        line.push_str(" --trace");
-        line
+        command_line.push_str(" --trace");
+        command_line
     }
 
     /// Runs all seeds with `settings`; `faults` is the text of `--faults` that has the same effect.
@@ -341,17 +343,21 @@ impl AlgorithmRun<'_> {
             seeds,
             usize::MAX,
             |seed| {
-                let adjust =
+                let adjust_options =
                     |seed_options: &mut A::Options| apply_options::<A>(self.options, seed_options);
                 let plain_outcome = match shards {
                     Some(shards) => ready_made::simulate_shards(seed, settings, shards),
-                    None => ready_made::simulate_adjusted::<A>(seed, settings, groups, &adjust),
+                    None => {
+                        ready_made::simulate_adjusted::<A>(seed, settings, groups, &adjust_options)
+                    }
                 };
                 seeds::merge_operator_run(plain_outcome, || match shards {
                     Some(shards) => {
                         Some(ready_made::simulate_operated_shards(seed, settings, shards))
                     }
-                    None => ready_made::simulate_operated::<A>(seed, settings, groups, &adjust),
+                    None => {
+                        ready_made::simulate_operated::<A>(seed, settings, groups, &adjust_options)
+                    }
                 })
             },
             |(outcome, operator_stats)| {
@@ -376,12 +382,12 @@ impl AlgorithmRun<'_> {
     fn simulate<A: Runnable>(&mut self) {
         if self.flags.whole_node {
             let (options, shards) = (self.options.clone(), self.flags.shards);
-            let adjust = move |seed_options: &mut A::Options| {
+            let adjust_options = move |seed_options: &mut A::Options| {
                 apply_options::<A>(&options, seed_options);
                 set_shards(seed_options, shards);
             };
             let launcher =
-                |nodes, rng: &mut _| whole_node::launcher::<A>(nodes, rng, adjust.clone());
+                |nodes, rng: &mut _| whole_node::launcher::<A>(nodes, rng, adjust_options.clone());
             return self.run_whole_node_seeds(A::NAME, &launcher);
         }
         let settings = self.settings.clone();
@@ -439,7 +445,7 @@ impl AlgorithmRun<'_> {
         let (title, seeds) = (variant::canonical_name(name, self.options), self.seeds());
         let mut progress = Progress::new(&title, seeds.end - seeds.start, "seeds");
         let (mut simulated_time, mut digest) = (Duration::ZERO, 0_u64);
-        let mut situations = BTreeMap::<String, u64>::new();
+        let mut seeds_by_situation = BTreeMap::<String, u64>::new();
         let elapsed = seeds::run_in_parallel(
             seeds,
             whole_node::concurrent_seeds_max(),
@@ -459,7 +465,8 @@ impl AlgorithmRun<'_> {
                 // A sum, because seeds finish in any order.
                 digest = digest.wrapping_add(result.outcome.trace_hash);
                 for (situation, is_reached) in result.situations {
-                    *situations.entry(situation.to_owned()).or_default() += u64::from(is_reached);
+                    *seeds_by_situation.entry(situation.to_owned()).or_default() +=
+                        u64::from(is_reached);
                 }
                 totals.add_procedures(result.procedures);
                 totals.add(result.outcome);
@@ -479,7 +486,7 @@ impl AlgorithmRun<'_> {
             simulated_seconds: simulated_time.as_secs_f64(),
             real_seconds: elapsed.as_secs_f64(),
             digest: format!("{digest:016x}"),
-            situations,
+            situations: seeds_by_situation,
         });
         self.report(run, progress);
     }

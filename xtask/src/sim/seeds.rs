@@ -21,7 +21,7 @@ use std::{
 pub(crate) fn run_in_parallel<T: Send>(
     seeds: Range<u64>,
     workers_max: usize,
-    run: impl Fn(u64) -> T + Sync,
+    run_seed: impl Fn(u64) -> T + Sync,
     mut on_result: impl FnMut(T),
 ) -> Duration {
     let started_at = Instant::now();
@@ -35,11 +35,11 @@ pub(crate) fn run_in_parallel<T: Send>(
     thread::scope(|scope| {
         for _ in 0..worker_count.min(workers_max) {
             let result_tx = result_tx.clone();
-            let (next_seed, run, end) = (&next_seed, &run, seeds.end);
+            let (next_seed, run_seed, end) = (&next_seed, &run_seed, seeds.end);
             scope.spawn(move || {
                 loop {
                     let seed = next_seed.fetch_add(1, Relaxed);
-                    if seed >= end || result_tx.send(run(seed)).is_err() {
+                    if seed >= end || result_tx.send(run_seed(seed)).is_err() {
                         return;
                     }
                 }
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn every_seed_runs_once_and_violations_are_in_the_order_of_seeds() {
         let mut totals = SeedTotals::default();
-        let run = |seed| Outcome {
+        let run_seed = |seed| Outcome {
             seed,
             events: 1,
             violation: (seed % 10 == 0).then(|| consensus_core::Violation {
@@ -222,7 +222,7 @@ mod tests {
             }),
             ..Outcome::default()
         };
-        let elapsed = run_in_parallel(1..101, usize::MAX, run, |outcome| totals.add(outcome));
+        let elapsed = run_in_parallel(1..101, usize::MAX, run_seed, |outcome| totals.add(outcome));
         let run = totals.finish("x", Assumptions::Inside, elapsed, |seed| {
             format!("again {seed}")
         });
@@ -234,7 +234,7 @@ mod tests {
 
     #[test]
     fn faults_that_were_requested_and_never_injected_are_named() {
-        let run = |injected_kinds: &[FaultKind]| {
+        let run_with_faults = |injected_kinds: &[FaultKind]| {
             let mut totals = SeedTotals::default();
             totals.expect_kinds(&[FaultKind::Kill, FaultKind::Wipe]);
             totals.add(Outcome {
@@ -243,11 +243,11 @@ mod tests {
             });
             totals.finish("x", Assumptions::Inside, Duration::ZERO, |_| String::new())
         };
-        let with_kills = run(&[FaultKind::Kill]);
+        let with_kills = run_with_faults(&[FaultKind::Kill]);
         assert_eq!(with_kills.never_injected(), ["wipe"]);
         assert!(with_kills.summary().contains("never injected: wipe"));
         assert!(with_kills.to_string().contains("faults injected  kill 3\n"));
-        assert!(!with_kills.is_without_faults() && run(&[]).is_without_faults());
+        assert!(!with_kills.is_without_faults() && run_with_faults(&[]).is_without_faults());
         let without_faults =
             SeedTotals::default()
                 .finish("x", Assumptions::Inside, Duration::ZERO, |_| String::new());

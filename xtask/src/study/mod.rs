@@ -36,13 +36,13 @@ pub(crate) fn command(flags: &StudyFlags, catalogue: Catalogue) -> anyhow::Resul
     };
     eshowln!("seed {seed}");
     let shells = OpenShells::default();
-    let work = async {
+    let run_studies = async {
         let hosts = Hosts::open(&host_specs, &flags.ssh, &shells).await?;
         let command = cluster::seeded_command(seed);
         run(&batches, &hosts, &command, &directory.path, flags).await
     };
     // The shells remove directories and processes on other machines, after a Ctrl-C too.
-    signals.run_then(work, shells.clone().wait_for_exit())
+    signals.run_then(run_studies, shells.clone().wait_for_exit())
 }
 
 /// Plans all runs first, so that a mistake does not surface after minutes of measuring.
@@ -61,18 +61,18 @@ fn plan_batches(
             commands => batches.push((question, Batch::new(commands, hosts, seed, catalogue)?)),
         }
     }
-    let note = format!(
+    let skipped_note = format!(
         "`{}` has no rows for --algorithm {}",
         skipped_names.join(","),
         flags.algorithm
     );
     if batches.is_empty() {
         return Err(refusal(format!(
-            "{note}; choose another study or algorithm"
+            "{skipped_note}; choose another study or algorithm"
         )));
     }
     if !skipped_names.is_empty() {
-        eshowln!("{note}, and is left out");
+        eshowln!("{skipped_note}, and is left out");
     }
     Ok(batches)
 }
@@ -88,15 +88,18 @@ async fn run(
     let (started_at, mut run_number, mut sections) = (Instant::now(), 0, Vec::new());
     let mut write_result = Ok(());
     for (question, batch) in batches {
-        let (runs, seconds) = (batch.run_count(), batch.load_time().as_secs());
-        eshowln!("{}: {runs} runs, {seconds} s under load", question.title);
+        let (run_count, load_seconds) = (batch.run_count(), batch.load_time().as_secs());
+        eshowln!(
+            "{}: {run_count} runs, {load_seconds} s under load",
+            question.title
+        );
         let progress_label = || {
             run_number += 1;
-            let elapsed = started_at.elapsed().as_secs();
+            let elapsed_seconds = started_at.elapsed().as_secs();
             format!(
                 "[{run_number}/{total_runs}, {}:{:02}]",
-                elapsed / 60,
-                elapsed % 60
+                elapsed_seconds / 60,
+                elapsed_seconds % 60
             )
         };
         let report = batch.run(hosts, progress_label).await;
@@ -164,13 +167,13 @@ mod tests {
 
     #[test]
     fn names_select_their_sections_in_the_order_of_the_page() {
-        let names =
+        let section_names =
             |line| -> Vec<_> { planned_batches(line).iter().map(|(q, _)| q.name).collect() };
         assert_eq!(
-            names("size Contention,size"),
+            section_names("size Contention,size"),
             ["contention", "contention-delayed", "size"]
         );
-        assert_eq!(names("failover --duration 100ms"), ["failover"]);
+        assert_eq!(section_names("failover --duration 100ms"), ["failover"]);
         for study in Study::value_variants() {
             assert!(QUESTIONS.iter().any(|question| question.study == *study));
         }
@@ -178,7 +181,7 @@ mod tests {
 
     #[test]
     fn flags_reach_the_cluster_commands() {
-        for (line, expected) in [
+        for (line, expected_args) in [
             (
                 "latency --algorithm 3pc,raft,raft:reads=lease,paxos:thrifty",
                 "--algorithm threephase:mode=quorum,raft,raft:reads=lease,paxos:thrifty=on ",
@@ -193,7 +196,7 @@ mod tests {
             ("regions --hosts 127.0.0.1,127.0.0.2", " --clients-at all "),
         ] {
             let command = &planned_batches(line)[0].1.command;
-            assert!(command.contains(expected), "{command}");
+            assert!(command.contains(expected_args), "{command}");
         }
         assert_eq!(
             planned_batches("--hosts 127.0.0.1,127.0.0.2").len(),

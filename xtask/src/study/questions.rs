@@ -164,34 +164,34 @@ impl Question {
         selected_variants: &[Variant],
         host_count: usize,
     ) -> anyhow::Result<Vec<Vec<String>>> {
-        let variant_specs = self.rows(selected_variants);
+        let variant_specs = self.variant_specs_for(selected_variants);
         if variant_specs.is_empty() {
             return Ok(Vec::new());
         }
         let mut algorithm_args = vec![vec!["--algorithm".to_owned(), variant_specs.join(",")]];
-        if self.study == Study::Failover && variant_specs.iter().any(|row| row == "twophase") {
+        if self.study == Study::Failover && variant_specs.iter().any(|spec| spec == "twophase") {
             algorithm_args.push(split_args("--algorithm twophase --coordinator replicated"));
         }
         let common_args = self.arguments(study_flags, host_count)?;
         Ok(algorithm_args
             .into_iter()
-            .map(|head| [head, common_args.clone()].concat())
+            .map(|leading_args| [leading_args, common_args.clone()].concat())
             .collect())
     }
 
     /// The prepared rows of each selected algorithm. One with options, or one that another crate
     /// registered, is its own row.
-    fn rows(&self, selected_variants: &[Variant]) -> Vec<String> {
+    fn variant_specs_for(&self, selected_variants: &[Variant]) -> Vec<String> {
         let mut variant_specs = Vec::new();
         for variant in selected_variants {
             let name = variant.to_string();
-            let prepared_rows = self.variants.split(',');
-            let prepared_rows =
-                prepared_rows.filter(|row| row.split(':').next() == Some(name.as_str()));
-            let custom_row = Some(name.as_str()).filter(|name| !NAMES.contains(name));
-            for row in prepared_rows.chain(custom_row).map(str::to_owned) {
-                if !variant_specs.contains(&row) {
-                    variant_specs.push(row);
+            let prepared_specs = self.variants.split(',');
+            let prepared_specs =
+                prepared_specs.filter(|spec| spec.split(':').next() == Some(name.as_str()));
+            let custom_spec = Some(name.as_str()).filter(|name| !NAMES.contains(name));
+            for spec in prepared_specs.chain(custom_spec).map(str::to_owned) {
+                if !variant_specs.contains(&spec) {
+                    variant_specs.push(spec);
                 }
             }
         }
@@ -253,13 +253,13 @@ fn placement_args(study_flags: &StudyFlags, host_count: usize) -> anyhow::Result
             )));
         }
     };
-    let nodes_at = |list: &str| format!("--nodes-at={list}");
+    let nodes_at_arg = |list: &str| format!("--nodes-at={list}");
     let mut region_args = vec![regions_arg.clone()];
-    region_args.extend(study_flags.nodes_at.as_deref().map(nodes_at));
+    region_args.extend(study_flags.nodes_at.as_deref().map(nodes_at_arg));
     let regions = Batch::best_region_first(&region_args)?;
     Ok(vec![
         regions_arg,
-        nodes_at(&regions.join(",")),
+        nodes_at_arg(&regions.join(",")),
         clients_arg(regions.len()),
     ])
 }

@@ -54,25 +54,28 @@ pub(crate) enum Defaults {
     Keep,
 }
 
-/// Parses `--algorithm`: `all`, or a list of some of `names`, each with optional options.
+/// Parses `--algorithm`: `all`, or a list of some of `algorithm_names`, each with optional options.
 ///
 /// # Errors
 /// A refusal that names the unknown algorithm, option or value, and lists the known ones.
 pub(crate) fn parse(
     list: &str,
-    names: &[&'static str],
+    algorithm_names: &[&'static str],
     defaults: Defaults,
 ) -> anyhow::Result<Vec<Variant>> {
     if !list.contains([':', '=']) {
-        let chosen_names = algorithms::parse_list(list, names)?;
+        let chosen_names = algorithms::parse_list(list, algorithm_names)?;
         return Ok(chosen_names.into_iter().map(Variant::from).collect());
     }
-    let invalid = |reason: String| refusal(format!("invalid --algorithm '{list}': {reason}"));
+    let invalid_list_error =
+        |reason: String| refusal(format!("invalid --algorithm '{list}': {reason}"));
     let mut variants = Vec::new();
     for word in list.split(',').map(str::trim) {
-        let variant = parse_variant(word, names, defaults).map_err(invalid)?;
+        let variant = parse_variant(word, algorithm_names, defaults).map_err(invalid_list_error)?;
         if variants.contains(&variant) {
-            return Err(invalid(format!("`{word}` selects {variant} a second time")));
+            return Err(invalid_list_error(format!(
+                "`{word}` selects {variant} a second time"
+            )));
         }
         variants.push(variant);
     }
@@ -81,7 +84,7 @@ pub(crate) fn parse(
 
 fn parse_variant(
     spec: &str,
-    names: &[&'static str],
+    algorithm_names: &[&'static str],
     defaults: Defaults,
 ) -> Result<Variant, String> {
     let (name, option_list) = spec.split_once(':').unwrap_or((spec, ""));
@@ -90,11 +93,11 @@ fn parse_variant(
             "`{spec}` names no algorithm; write options as in raft:reads=lease+pre_vote=off"
         ));
     }
-    let Some(algorithm) = algorithms::known(name.trim(), names) else {
-        let suggestion = algorithms::meant(name, names.iter().copied());
+    let Some(algorithm) = algorithms::known(name.trim(), algorithm_names) else {
+        let suggestion = algorithms::meant(name, algorithm_names.iter().copied());
         return Err(format!(
             "`{name}` is not one of {}{suggestion}",
-            names.join(", ")
+            algorithm_names.join(", ")
         ));
     };
     let mut options = Options::new();
@@ -169,8 +172,9 @@ mod tests {
         let multipaxos_options =
             applied_options::<multipaxos::MultiPaxos>("multipaxos:reads=lease+phase2=2");
         assert!(multipaxos_options.lease.is_some() && multipaxos_options.phase2 == Some(2));
-        let paxos = applied_options::<paxos::Paxos>("paxos:backoff=uniform+backoff_max=40ms");
-        assert_eq!(paxos.backoff.wait(1).end().as_millis(), 40);
+        let paxos_options =
+            applied_options::<paxos::Paxos>("paxos:backoff=uniform+backoff_max=40ms");
+        assert_eq!(paxos_options.backoff.wait(1).end().as_millis(), 40);
         let twophase_options =
             applied_options::<twophase::TwoPhase>("2pc:locks=wait_die+coordinator=any");
         assert_eq!(
@@ -186,7 +190,7 @@ mod tests {
 
     #[test]
     fn a_mistake_is_named_together_with_the_alternatives() {
-        for (list, expected) in [
+        for (list, expected_error) in [
             ("raft:raeds=lease", "reads=leader|lease|follower, pre_vote="),
             ("raft:raeds=lease", "did you mean reads?"),
             ("multipaxos:reads=follower", "reads is leader|lease,"),
@@ -199,7 +203,7 @@ mod tests {
             ("rfat:reads=lease", "did you mean raft?"),
         ] {
             let error = canonical_names(list, Defaults::Drop).expect_err(list);
-            assert!(error.contains(expected), "{error}");
+            assert!(error.contains(expected_error), "{error}");
         }
     }
 }

@@ -44,13 +44,13 @@ fn reset_conflicting(options: &Options, target: &mut dyn Any) {
 
 /// Checks that an algorithm has these options and values.
 pub(super) fn check(algorithm: &str, options: &Options) -> Result<(), String> {
-    struct Check<'a>(&'a Options, Result<(), String>);
-    impl Visitor for Check<'_> {
+    struct OptionChecker<'a>(&'a Options, Result<(), String>);
+    impl Visitor for OptionChecker<'_> {
         fn visit<A: Runnable>(&mut self) {
             self.1 = apply::<A>(self.0, &mut A::Options::default());
         }
     }
-    let mut check = Check(options, Ok(()));
+    let mut check = OptionChecker(options, Ok(()));
     match Shipped::named(algorithm, &mut check) || options.is_empty() {
         true => check.1,
         false => Err(format!("{algorithm} has no options")),
@@ -59,17 +59,17 @@ pub(super) fn check(algorithm: &str, options: &Options) -> Result<(), String> {
 
 /// Whether a value is the default choice of an option.
 pub(super) fn is_default(algorithm: &str, option: &str, value: &str) -> bool {
-    struct DefaultOf<'a>(&'a str, Option<&'static str>);
-    impl Visitor for DefaultOf<'_> {
+    struct DefaultChoiceFinder<'a>(&'a str, Option<&'static str>);
+    impl Visitor for DefaultChoiceFinder<'_> {
         fn visit<A: Runnable>(&mut self) {
-            let mut table = A::named_options().into_iter();
-            let option = table.find(|option| option.name() == self.0);
+            let mut named_options = A::named_options().into_iter();
+            let option = named_options.find(|option| option.name() == self.0);
             self.1 = option.and_then(|option| option.default_choice());
         }
     }
-    let mut default = DefaultOf(option, None);
-    Shipped::named(algorithm, &mut default);
-    default.1 == Some(value)
+    let mut default_finder = DefaultChoiceFinder(option, None);
+    Shipped::named(algorithm, &mut default_finder);
+    default_finder.1 == Some(value)
 }
 
 #[cfg(test)]
@@ -78,27 +78,31 @@ mod tests {
 
     #[test]
     fn first_choice_is_the_default_and_all_choices_differ() {
-        struct Check;
-        impl Visitor for Check {
+        struct OptionChecker;
+        impl Visitor for OptionChecker {
             fn visit<A: Runnable>(&mut self) {
-                let table = A::named_options();
-                for option in table
+                let named_options = A::named_options();
+                for option in named_options
                     .iter()
                     .filter(|option| option.default_choice().is_some())
                 {
                     let name = option.name();
-                    let mut results = vec![format!("{:?}", A::Options::default())];
+                    let mut seen_debug_texts = vec![format!("{:?}", A::Options::default())];
                     for (index, choice) in option.values().split('|').enumerate() {
                         let mut options = A::Options::default();
                         consensus_core::options::apply::<A>(&mut options, [(name, choice)])
                             .expect(choice);
-                        let result = format!("{options:?}");
-                        assert_eq!(results.contains(&result), index == 0, "{name}={choice}");
-                        results.push(result);
+                        let debug_text = format!("{options:?}");
+                        assert_eq!(
+                            seen_debug_texts.contains(&debug_text),
+                            index == 0,
+                            "{name}={choice}"
+                        );
+                        seen_debug_texts.push(debug_text);
                     }
                 }
             }
         }
-        Shipped::each(&mut Check);
+        Shipped::each(&mut OptionChecker);
     }
 }

@@ -10,11 +10,11 @@ use std::{
 };
 
 fn cluster_args(extra_args: &str, directory: &TestDir) -> Vec<String> {
-    let line = format!(
+    let command_line = format!(
         "cluster --algorithm raft --warmup 0 --clients 2 --keys 10 --json {extra_args} --out {}",
         directory.path_str()
     );
-    line.split_whitespace().map(str::to_owned).collect()
+    command_line.split_whitespace().map(str::to_owned).collect()
 }
 
 fn first_run(output: &Output) -> Value {
@@ -27,11 +27,11 @@ pub(super) fn node_processes(pattern: &str) -> Vec<(Pid, String)> {
     let entries = fs::read_dir("/proc").expect("this is Linux").flatten();
     let processes = entries.filter_map(|entry| {
         let pid = entry.file_name().to_str()?.parse().ok()?;
-        let line = fs::read(entry.path().join("cmdline")).ok()?;
-        let line = String::from_utf8_lossy(&line).replace('\0', " ");
+        let command_line = fs::read(entry.path().join("cmdline")).ok()?;
+        let command_line = String::from_utf8_lossy(&command_line).replace('\0', " ");
         let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
         let state = stat.rsplit_once(") ")?.1.split(' ').next()?.to_owned();
-        (line.contains(" node --config ") && line.contains(pattern))
+        (command_line.contains(" node --config ") && command_line.contains(pattern))
             .then_some((Pid::from_raw(pid)?, state))
     });
     processes.collect()
@@ -55,15 +55,15 @@ fn overlapping_faults_on_a_node_are_independent() {
         "eio:2@1000000",
     ];
     let faults = faults.map(|fault| format!("--fault {fault}")).join(" ");
-    let line = cluster_args(&format!("--duration 3s {faults}"), &directory);
-    let output = xtask(&line.iter().map(String::as_str).collect::<Vec<_>>());
+    let args = cluster_args(&format!("--duration 3s {faults}"), &directory);
+    let output = xtask(&args.iter().map(String::as_str).collect::<Vec<_>>());
     let run = first_run(&output);
     let reasons = run["verdict"]["reasons"].to_string();
     assert!(!reasons.contains("broke off"), "{reasons}");
     assert_eq!(run["faults"][2]["node"], 2, "{run}");
     for node in [1, 2] {
-        let expected = format!("never injected: node {node} synced too rarely");
-        assert!(reasons.contains(&expected), "{reasons}");
+        let expected_reason = format!("never injected: node {node} synced too rarely");
+        assert!(reasons.contains(&expected_reason), "{reasons}");
     }
 }
 
@@ -72,8 +72,8 @@ fn overlapping_faults_on_a_node_are_independent() {
 fn a_fault_whose_target_is_down_has_no_outage() {
     let directory = TestDir::new();
     let faults = "--duration 2s --fault kill:3@200ms --fault kill:3@400ms";
-    let line = cluster_args(faults, &directory);
-    let output = xtask(&line.iter().map(String::as_str).collect::<Vec<_>>());
+    let args = cluster_args(faults, &directory);
+    let output = xtask(&args.iter().map(String::as_str).collect::<Vec<_>>());
     let run = first_run(&output);
     let second_fault = &run["faults"][1];
     let detail = second_fault["detail"].as_str();
@@ -98,17 +98,17 @@ fn faults_on_paused_or_dead_nodes_do_not_abort_the_run() {
         "kill:3@600ms",
     ];
     let faults = faults.map(|fault| format!("--fault {fault}")).join(" ");
-    let line = cluster_args(&format!("--duration 3s {faults}"), &directory);
-    let output = xtask(&line.iter().map(String::as_str).collect::<Vec<_>>());
+    let args = cluster_args(&format!("--duration 3s {faults}"), &directory);
+    let output = xtask(&args.iter().map(String::as_str).collect::<Vec<_>>());
     let reasons = first_run(&output)["verdict"]["reasons"].to_string();
     assert!(!reasons.contains("broke off"), "{reasons}");
-    for expected in [
+    for expected_reason in [
         "node 1 was stopped before",
         "node 2 synced too rarely",
         "node 3 exited before it reported",
     ] {
         assert!(
-            reasons.contains(&format!("never injected: {expected}")),
+            reasons.contains(&format!("never injected: {expected_reason}")),
             "{reasons}"
         );
     }
@@ -124,8 +124,7 @@ fn an_unexpected_node_exit_aborts_the_run() {
         .stderr(Stdio::piped())
         .spawn()
         .expect("it can be run");
-    let processes_of_node =
-        |number| node_processes(&format!("-{}-0/node-{number}.toml", child.id()));
+    let processes_of_node = |node| node_processes(&format!("-{}-0/node-{node}.toml", child.id()));
     let is_paused = || processes_of_node(2).iter().any(|(_, state)| state == "T");
     block_until("the first fault begins", is_paused);
     let (pid, _) = processes_of_node(3)[0];
@@ -212,12 +211,12 @@ fn interrupt_ends_the_load_and_kills_paused_remote_nodes() {
 #[test]
 fn transactions_stay_in_doubt_while_their_coordinator_is_down() {
     let directory = TestDir::new();
-    let line = format!(
+    let command_line = format!(
         "cluster --algorithm twophase --participants 2 --clients-at 2,3 --site-keys 1 --rate 200 \
          --link delay=50ms --warmup 1 --duration 2 --timeout 1s --fault kill:1@1s --json --out {}",
         directory.path_str()
     );
-    let run = first_run(&xtask(&line.split_whitespace().collect::<Vec<_>>()));
+    let run = first_run(&xtask(&command_line.split_whitespace().collect::<Vec<_>>()));
     assert_eq!(run["check"]["ok"], true, "{run}");
     assert_eq!(run["load"]["participants"], 2);
     assert_eq!(

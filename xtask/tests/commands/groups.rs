@@ -5,8 +5,8 @@ use serde_json::Value;
 use std::process::Output;
 
 /// The first run of a command that succeeds, and whose history passes its check.
-fn checked_run(line: &str) -> Value {
-    let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
+fn checked_run(command_line: &str) -> Value {
+    let output = xtask(&command_line.split_whitespace().collect::<Vec<_>>());
     assert!(output.status.success(), "{}", text(&output.stderr));
     let json: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
     let run = json["runs"][0].clone();
@@ -17,12 +17,13 @@ fn checked_run(line: &str) -> Value {
 #[test]
 fn many_groups_survive_the_loss_of_the_node_that_leads_most() {
     let directory = TestDir::new();
-    let line = format!(
+    let command_line = format!(
         "cluster --algorithm raft --groups 7 --duration 1500ms --warmup 0 --clients 8 --keys 200 --read-ratio 0.3 \
          --fault kill:leader@300ms+300ms --json --out {}",
         directory.path_str()
     );
-    let output = retry_until_costs_known(|| xtask(&line.split_whitespace().collect::<Vec<_>>()));
+    let output =
+        retry_until_costs_known(|| xtask(&command_line.split_whitespace().collect::<Vec<_>>()));
     let stderr = text(&output.stderr);
     assert!(output.status.success(), "{stderr}");
     assert!(stderr.contains("7 groups: node 1 leads "), "{stderr}");
@@ -44,12 +45,12 @@ fn many_groups_survive_the_loss_of_the_node_that_leads_most() {
 #[test]
 fn many_groups_whose_commands_are_applied_on_separate_tasks_are_linearizable() {
     let directory = TestDir::new();
-    let line = format!(
+    let command_line = format!(
         "cluster --algorithm raft --groups 7 --duration 1 --warmup 0 --clients 8 --keys 200 --read-ratio 0.3 \
          --apply-apart --check --timeout 10000 --json --out {}",
         directory.path_str()
     );
-    let run = checked_run(&line);
+    let run = checked_run(&command_line);
     let reasons = run["verdict"]["reasons"].to_string();
     assert!(reasons.contains("apart: "), "{reasons}");
 }
@@ -57,12 +58,12 @@ fn many_groups_whose_commands_are_applied_on_separate_tasks_are_linearizable() {
 #[test]
 fn the_members_of_many_groups_change_under_load() {
     let directory = TestDir::new();
-    let line = format!(
+    let command_line = format!(
         "cluster --algorithm raft --groups 3 --duration 4 --warmup 0 --clients 8 --keys 200 --read-ratio 0.3 \
          --fault add:4@200ms --fault remove:2@2s --json --out {}",
         directory.path_str()
     );
-    let run = checked_run(&line);
+    let run = checked_run(&command_line);
     let faults: Vec<_> = run["faults"].as_array().expect("a list").iter().collect();
     assert_eq!(faults.len(), 2, "{run}");
 }
@@ -81,12 +82,12 @@ fn expect_four_shard_run(output: &Output) -> Value {
 #[test]
 fn sharded_transactions_survive_a_coordinator_crash() {
     let directory = TestDir::new();
-    let line = format!(
+    let command_line = format!(
         "cluster --algorithm twophase --shards 4 --durability memory --duration 4 --warmup 0 \
          --clients 8 --keys 50 --read-ratio 0.3 --fault kill:leader@300ms --json --out {}",
         directory.path_str()
     );
-    let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
+    let output = xtask(&command_line.split_whitespace().collect::<Vec<_>>());
     let run = expect_four_shard_run(&output);
     assert_eq!(run["check"]["kind"], "strictly serializable");
     assert_eq!(run["check"]["ok"], true, "{run}");
@@ -98,12 +99,12 @@ fn sharded_transactions_survive_a_coordinator_crash() {
 #[test]
 fn sharded_transactions_survive_a_fault_per_second() {
     let directory = TestDir::new();
-    let line = format!(
+    let command_line = format!(
         "cluster --algorithm twophase --shards 4 --duration 7 --warmup 0 --clients 8 --keys 50 --read-ratio 0.3 \
          --fault kill:1@500ms+300ms --fault powerloss@1500ms+100ms --fault isolate:2@2500ms+500ms --json --out {}",
         directory.path_str()
     );
-    let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
+    let output = xtask(&command_line.split_whitespace().collect::<Vec<_>>());
     let run = expect_four_shard_run(&output);
     assert_eq!(run["check"]["ok"], true, "{run}");
     let reasons = run["verdict"]["reasons"].to_string();
@@ -112,7 +113,7 @@ fn sharded_transactions_survive_a_fault_per_second() {
 
 #[test]
 fn shards_are_simulated_only_for_two_phase_commit() {
-    let sim = |line: &str| xtask(&line.split_whitespace().collect::<Vec<_>>());
+    let sim = |command_line: &str| xtask(&command_line.split_whitespace().collect::<Vec<_>>());
     let output = sim("sim --algorithm 2pc --shards 4 --seeds 3 --json");
     let run = expect_four_shard_run(&output);
     let check_count = &run["checks"]["strict_serializability"];

@@ -6,12 +6,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{fs, process::Output};
 
-fn run_cluster(line: &str, directory: &TestDir) -> Output {
-    let line = format!(
-        "cluster --algorithm raft --warmup 0 --durability memory --json {line} --out {}",
+fn run_cluster(args: &str, directory: &TestDir) -> Output {
+    let args = format!(
+        "cluster --algorithm raft --warmup 0 --durability memory --json {args} --out {}",
         directory.path_str()
     );
-    xtask(&line.split_whitespace().collect::<Vec<_>>())
+    xtask(&args.split_whitespace().collect::<Vec<_>>())
 }
 
 fn first_run(output: &Output) -> Value {
@@ -36,10 +36,10 @@ fn operations_in_memory_cost_no_sync() {
 #[test]
 fn reads_find_their_keys() {
     let directory = TestDir::new();
-    let line = "--read-ratio 100% --payload 4KiB --keys 300 --clients 8 --duration 1500ms";
+    let args = "--read-ratio 100% --payload 4KiB --keys 300 --clients 8 --duration 1500ms";
     fs::create_dir_all(directory.path_str()).expect("the directory is ours");
     let history = format!("{}/history.edn", directory.path_str());
-    let output = run_cluster(&format!("{line} --history {history}"), &directory);
+    let output = run_cluster(&format!("{args} --history {history}"), &directory);
     let stderr = text(&output.stderr);
     assert!(output.status.success(), "{stderr}");
     assert!(stderr.contains("300 keys written"), "{stderr}");
@@ -60,8 +60,8 @@ fn reads_find_their_keys() {
 #[test]
 fn failed_run_is_named_on_stderr_with_json_output() {
     let directory = TestDir::new();
-    let line = "--clients 1 --duration 300ms --timeout 50 --link delay=100ms";
-    let output = run_cluster(line, &directory);
+    let args = "--clients 1 --duration 300ms --timeout 50 --link delay=100ms";
+    let output = run_cluster(args, &directory);
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{stderr}");
     assert!(
@@ -92,12 +92,12 @@ fn persistent_rejection_aborts_the_run_with_the_reason() {
 fn disk_fault_that_never_took_effect_invalidates_the_run() {
     let directory = TestDir::new();
     for fault in ["enospc", "eio"] {
-        let line = format!(
+        let command_line = format!(
             "cluster --algorithm raft --warmup 0 --duration 1500ms --clients 1 --keys 10 --json --out {} \
              --fault {fault}:2@1000000",
             directory.path_str()
         );
-        let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
+        let output = xtask(&command_line.split_whitespace().collect::<Vec<_>>());
         let run = first_run(&output);
         assert_eq!(run["verdict"]["valid"], false, "{run}");
         let reasons = run["verdict"]["reasons"].to_string();
@@ -110,12 +110,12 @@ fn disk_fault_that_never_took_effect_invalidates_the_run() {
 #[test]
 fn torn_write_fault_on_an_idle_node_invalidates_the_run() {
     let directory = TestDir::new();
-    let line = format!(
+    let command_line = format!(
         "cluster --algorithm raft --warmup 0 --duration 2s --clients 1 --keys 10 --read-ratio 100% --json \
          --out {} --election-timeout 2s --fault torn:follower@1s",
         directory.path_str()
     );
-    let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
+    let output = xtask(&command_line.split_whitespace().collect::<Vec<_>>());
     let run = first_run(&output);
     assert_eq!(run["verdict"]["valid"], false, "{run}");
     let reasons = run["verdict"]["reasons"].to_string();
@@ -128,8 +128,8 @@ fn a_page_stays_intact_when_its_disk_is_full() {
     let sample = include_str!("../../../bench/testdata/report.json");
     fs::write(directory.path().join("report.json"), sample).expect("there is room");
     assert!(xtask(&["report", directory.path_str()]).status.success());
-    let page = || fs::read(directory.path().join("report.html")).expect("it was written");
-    let original_page = page();
+    let read_page = || fs::read(directory.path().join("report.html")).expect("it was written");
+    let original_page = read_page();
     // No file may have more than a block, and a write that goes beyond fails as on a full disk.
     let size_limited_script = "trap '' XFSZ; ulimit -f 1; exec \"$0\" report \"$1\"";
     let mut shell = std::process::Command::new("sh");
@@ -143,7 +143,7 @@ fn a_page_stays_intact_when_its_disk_is_full() {
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{stderr}");
     assert!(stderr.contains("cannot write"), "{stderr}");
-    assert!(page() == original_page, "the page has changed");
+    assert!(read_page() == original_page, "the page has changed");
     let file_count = fs::read_dir(directory.path()).expect("it is ours").count();
     assert_eq!(file_count, 2, "half a file is left");
 }
@@ -190,9 +190,15 @@ fn reports_with_nothing_in_common_do_not_pass() {
         fs::write(path.join("report.json"), bytes).expect("there is room");
         path.to_str().expect("the path is text").to_owned()
     };
-    let (first, second) = (write_report("a", 64), write_report("b", 128));
+    let (first_report, second_report) = (write_report("a", 64), write_report("b", 128));
     for extra_args in [&[][..], &["--fail-above", "5"]] {
-        let output = xtask(&[&["compare", first.as_str(), second.as_str()], extra_args].concat());
+        let output = xtask(
+            &[
+                &["compare", first_report.as_str(), second_report.as_str()],
+                extra_args,
+            ]
+            .concat(),
+        );
         let stderr = text(&output.stderr);
         assert_eq!(output.status.code(), Some(2), "{stderr}");
         assert!(stderr.contains("nothing was compared"), "{stderr}");
@@ -221,27 +227,56 @@ fn reports_are_merged_into_a_new_report() {
     write_report("b", &sample.replace("\"payload\": 256", "\"payload\": 64"));
     write_report("other", &sample.replace("\"cores\": 2", "\"cores\": 8"));
     let paths = ["a", "b", "other", "all"].map(path);
-    let [a, b, other, merged] = paths.each_ref().map(String::as_str);
+    let [
+        first_report,
+        second_report,
+        other_machine_report,
+        merged_dir,
+    ] = paths.each_ref().map(String::as_str);
     for (args, reason) in [
-        (&["report", a, b][..], "--into"),
-        (&["report", a, b, "--into", b][..], "would replace"),
-        (&["report", a, other, "--into", merged][..], "cores 2 and 8"),
+        (&["report", first_report, second_report][..], "--into"),
+        (
+            &[
+                "report",
+                first_report,
+                second_report,
+                "--into",
+                second_report,
+            ][..],
+            "would replace",
+        ),
+        (
+            &[
+                "report",
+                first_report,
+                other_machine_report,
+                "--into",
+                merged_dir,
+            ][..],
+            "cores 2 and 8",
+        ),
     ] {
         let output = xtask(args);
         let stderr = text(&output.stderr);
         assert_eq!(output.status.code(), Some(2), "{stderr}");
         assert!(stderr.contains(reason), "{stderr}");
     }
-    let payloads = |extra_args: &[&str]| -> Vec<Value> {
-        let output = xtask(&[&["report", a, b, "--into", merged][..], extra_args].concat());
+    let merged_payloads = |extra_args: &[&str]| -> Vec<Value> {
+        let output = xtask(
+            &[
+                &["report", first_report, second_report, "--into", merged_dir][..],
+                extra_args,
+            ]
+            .concat(),
+        );
         assert!(output.status.success(), "{}", text(&output.stderr));
         let merged_report = fs::read(path("all/report.json")).expect("it was written");
         let merged_report: Value = serde_json::from_slice(&merged_report).expect("it is JSON");
         let runs = merged_report["runs"].as_array().expect("a list");
         runs.iter().map(|run| run["payload"].clone()).collect()
     };
-    assert_eq!(payloads(&[]), [256, 256, 64, 64]);
-    assert_eq!(payloads(&["--mixed", other]).len(), 6);
+    assert_eq!(merged_payloads(&[]), [256, 256, 64, 64]);
+    assert_eq!(merged_payloads(&["--mixed", other_machine_report]).len(), 6);
 }
 
 /// Without etcd, the report would contain only our own nodes.
@@ -325,19 +360,19 @@ fn settings_that_differ_between_two_reports_are_named() {
         path.to_str().expect("the path is text").to_owned()
     };
     let command = report["command"].as_str().expect("a text").to_owned();
-    let first = write_report("a", &report);
+    let original_report = write_report("a", &report);
     let rerun_command = format!("{command} --out elsewhere");
     report["command"] = rerun_command.into();
-    let second = write_report("b", &report);
+    let rerun_report = write_report("b", &report);
     report["command"] = format!("{command} --commit-delay 2ms").into();
     report["environment"]["kernel"] = "7.0".into();
-    let third = write_report("c", &report);
+    let changed_report = write_report("c", &report);
     let compare_with = |other: &str| {
-        let output = xtask(&["compare", &first, other]);
+        let output = xtask(&["compare", &original_report, other]);
         text(&output.stderr).to_owned()
     };
-    assert_eq!(compare_with(&second), "");
-    let message = compare_with(&third);
+    assert_eq!(compare_with(&rerun_report), "");
+    let message = compare_with(&changed_report);
     assert!(
         message.contains("the commands differ in --commit-delay:"),
         "{message}"
@@ -380,15 +415,16 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
         fs::write(&tool, script).expect("the test directory is writable");
         fs::set_permissions(&tool, fs::Permissions::from_mode(0o700)).expect("it is ours");
     }
-    let path = std::env::var("PATH").expect("there are programs");
-    let path = format!("{}:{path}", tools_dir.display());
-    let line = "cluster --algorithm raft --duration 1 --warmup 0 --clients 2 --durability memory";
+    let search_path = std::env::var("PATH").expect("there are programs");
+    let search_path = format!("{}:{search_path}", tools_dir.display());
+    let command_line =
+        "cluster --algorithm raft --duration 1 --warmup 0 --clients 2 --durability memory";
     let command = |program: &Path, report_name: &str| {
         let mut command = Command::new(program);
-        command.args(line.split_whitespace()).arg("--out");
+        command.args(command_line.split_whitespace()).arg("--out");
         command
             .arg(directory.path().join(report_name))
-            .env("PATH", &path);
+            .env("PATH", &search_path);
         command.env("CARGO_TARGET_DIR", directory.path().join("target"));
         command.stdout(Stdio::null()).stderr(Stdio::null());
         command
@@ -484,10 +520,11 @@ fn interrupted_measurement_keeps_completed_runs() {
         ["report.json", "unfinished.json"].map(|name| directory.path().join(name));
     fs::write(&report_path, "an earlier one").expect("there is room");
     let short_run_flags = "--clients 2 --keys 10 --duration 1500ms";
-    let line = "cluster --algorithm raft --warmup 0 --durability memory --repeat 100 --out";
+    let command_line = "cluster --algorithm raft --warmup 0 --durability memory --repeat 100 --out";
     let child = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(
-            line.split(' ')
+            command_line
+                .split(' ')
                 .chain([directory.path_str()])
                 .chain(short_run_flags.split(' ')),
         )
@@ -537,18 +574,18 @@ exec sh -c "$2""#;
         directory.link_program()
     );
     fs::write(&hosts_file, hosts_line).expect("the test directory is writable");
-    let line = format!(
+    let args = format!(
         "--clients 1 --keys 10 --duration 300ms --hosts {} --ssh {}",
         hosts_file.display(),
         ssh.display()
     );
-    let output = run_cluster(&line, &directory);
+    let output = run_cluster(&args, &directory);
     assert_eq!(output.status.code(), Some(1), "{}", text(&output.stderr));
     let run = first_run(&output);
     assert_eq!(run["verdict"]["valid"], false, "{run}");
     let reasons = run["verdict"]["reasons"].to_string();
-    let expected = "node 3 at 127.0.0.1 is not connected to node 1 at 127.0.0.1 and node 2";
-    assert!(reasons.contains(expected), "{reasons}");
+    let expected_reason = "node 3 at 127.0.0.1 is not connected to node 1 at 127.0.0.1 and node 2";
+    assert!(reasons.contains(expected_reason), "{reasons}");
 }
 
 /// Figures from a memory file system would be mistaken for those of a disk.
@@ -566,13 +603,13 @@ fn nodes_that_keep_their_logs_in_memory_on_another_host_are_reported() {
         directory.link_program()
     );
     fs::write(&hosts_file, hosts_line).expect("the test directory is writable");
-    let line = format!(
+    let command_line = format!(
         "cluster --algorithm raft --warmup 0 --duration 1500ms --clients 1 --json --hosts {} --ssh {} --out {}",
         hosts_file.display(),
         ssh.display(),
         directory.path_str()
     );
-    let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
+    let output = xtask(&command_line.split_whitespace().collect::<Vec<_>>());
     assert!(output.status.success(), "{}", text(&output.stderr));
     let reasons = first_run(&output)["verdict"]["reasons"].to_string();
     let warning = "memory: /dev/shm on host 127.0.0.1 is on an in-memory file system";
@@ -591,17 +628,17 @@ fn many_nodes_start_on_one_host_and_exit_after_an_interrupt() {
         directory.link_program()
     );
     fs::write(&hosts_file, hosts_line).expect("the test directory is writable");
-    let line = format!(
+    let command_line = format!(
         "--nodes 7 --clients 1 --duration 600 --hosts {} --ssh {}",
         hosts_file.display(),
         ssh.display()
     );
-    let line = format!(
-        "cluster --algorithm raft --warmup 0 --durability memory {line} --out {}",
+    let command_line = format!(
+        "cluster --algorithm raft --warmup 0 --durability memory {command_line} --out {}",
         directory.path_str()
     );
     let mut child = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"))
-        .args(line.split_whitespace())
+        .args(command_line.split_whitespace())
         .stdout(std::process::Stdio::null())
         .stderr(std::process::Stdio::null())
         .spawn()
@@ -613,10 +650,10 @@ fn many_nodes_start_on_one_host_and_exit_after_an_interrupt() {
         let files = cluster_dirs
             .flatten()
             .flat_map(|entry| fs::read_dir(entry.path()).into_iter().flatten());
-        let pids = files
+        let pid_files = files
             .flatten()
             .filter(|file| file.path().extension().is_some_and(|e| e == "pid"));
-        pids.count() == 7
+        pid_files.count() == 7
     };
     super::block_until("seven nodes start", have_all_started);
     let node_pattern = format!("node --config {}", remote_dir.display());

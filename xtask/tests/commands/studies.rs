@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use std::fs;
 
 /// The JSON output of a command that succeeds.
-fn json_output(line: &str) -> Value {
-    let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
+fn json_output(command_line: &str) -> Value {
+    let output = xtask(&command_line.split_whitespace().collect::<Vec<_>>());
     assert!(output.status.success(), "{}", text(&output.stderr));
     serde_json::from_slice(&output.stdout).expect("it is JSON")
 }
@@ -79,8 +79,8 @@ exec sh -c "$2""#,
         remote_dir.display(),
         directory.link_program()
     );
-    let lines = format!("127.0.0.1 ssh=a {host_options}\n127.0.0.1 ssh=b {host_options}\n");
-    fs::write(&hosts_file, lines).expect("the test directory is writable");
+    let hosts_text = format!("127.0.0.1 ssh=a {host_options}\n127.0.0.1 ssh=b {host_options}\n");
+    fs::write(&hosts_file, hosts_text).expect("the test directory is writable");
     let flags = format!(
         "--algorithm raft --clients 4 --clients-at 1,2 --duration 500ms --hosts {} --ssh {}",
         hosts_file.display(),
@@ -103,8 +103,8 @@ exec sh -c "$2""#,
 
 #[test]
 fn the_simulator_runs_variants_as_rows() {
-    let list = "raft:reads=lease,threephase:mode=quorum";
-    let runs = &json_output(&format!("sim --algorithm {list} --seeds 2 --json"))["runs"];
+    let variant_list = "raft:reads=lease,threephase:mode=quorum";
+    let runs = &json_output(&format!("sim --algorithm {variant_list} --seeds 2 --json"))["runs"];
     assert_eq!(runs[0]["options"], json!({"reads": "lease"}));
     // The quorum mode has no assumptions that a second run could break.
     assert_eq!(runs.as_array().map(Vec::len), Some(2));
@@ -114,11 +114,11 @@ fn the_simulator_runs_variants_as_rows() {
 #[test]
 fn a_study_writes_one_page_and_its_json() {
     let directory = TestDir::new();
-    let line = format!(
+    let command_line = format!(
         "study latency --duration 300ms --repeat 1 --json --out {}",
         directory.path_str()
     );
-    let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
+    let output = xtask(&command_line.split_whitespace().collect::<Vec<_>>());
     let study: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
     let runs = study["studies"][0]["report"]["runs"]
         .as_array()
@@ -142,12 +142,12 @@ fn a_study_writes_one_page_and_its_json() {
 fn assert_readmitted(flags: &str) {
     let directory = TestDir::new();
     let run_cluster = |seconds: u32| {
-        let line = format!(
+        let command_line = format!(
             "cluster {flags} --clients 2 --keys 50 --read-ratio 0.5 --warmup 0 --duration {seconds} \
              --json --out {}",
             directory.path_str()
         );
-        xtask(&line.split_whitespace().collect::<Vec<_>>())
+        xtask(&command_line.split_whitespace().collect::<Vec<_>>())
     };
     // Each fault waits for the previous fault. On a busy machine a short run ends before the last
     // fault.

@@ -8,9 +8,9 @@ fn passing_runs(flags: &str) -> Vec<Value> {
     passing_runs_with_operations(100, flags)
 }
 
-fn passing_runs_with_operations(operations: u32, flags: &str) -> Vec<Value> {
-    let line = format!("sim --whole-node --operations {operations} --json {flags}");
-    let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
+fn passing_runs_with_operations(operation_count: u32, flags: &str) -> Vec<Value> {
+    let command_line = format!("sim --whole-node --operations {operation_count} --json {flags}");
+    let output = xtask(&command_line.split_whitespace().collect::<Vec<_>>());
     assert!(output.status.success(), "{}", text(&output.stderr));
     let json: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
     json["runs"].as_array().expect("a list").clone()
@@ -28,12 +28,15 @@ fn every_kind_of_node_passes_and_replays_in_another_process() {
         ("--algorithm twophase --shards 3", "strict_serializability"),
     ] {
         let flags = format!("{flags} --seeds 6");
-        for (first, second) in passing_runs(&flags).iter().zip(passing_runs(&flags)) {
-            assert!(first["checks"][property].as_u64() > Some(0), "{first}");
-            let digest = &first["whole_node"]["digest"];
-            assert!(digest.is_string(), "{first}");
+        for (first_run, second_run) in passing_runs(&flags).iter().zip(passing_runs(&flags)) {
+            assert!(
+                first_run["checks"][property].as_u64() > Some(0),
+                "{first_run}"
+            );
+            let digest = &first_run["whole_node"]["digest"];
+            assert!(digest.is_string(), "{first_run}");
             if net_quic::simulation::Simulation::REPLAYS_EXACTLY {
-                assert_eq!(*digest, second["whole_node"]["digest"], "{flags}");
+                assert_eq!(*digest, second_run["whole_node"]["digest"], "{flags}");
             }
         }
     }
@@ -67,9 +70,9 @@ fn participants_keep_room_and_can_settle_transactions() {
 /// Regression: the log took the space that the next snapshot or checkpoint needed.
 #[test]
 fn a_large_state_is_overwritten_on_small_volumes() {
-    for kind in ["raft", "multipaxos --groups 3", "twophase --shards 3"] {
+    for algorithm_args in ["raft", "multipaxos --groups 3", "twophase --shards 3"] {
         let runs = passing_runs(&format!(
-            "--algorithm {kind} --nodes 3 --faults enospc --seeds 1"
+            "--algorithm {algorithm_args} --nodes 3 --faults enospc --seeds 1"
         ));
         for property in ["room_for_compaction", "starts_on_a_full_disk"] {
             assert!(
@@ -83,8 +86,9 @@ fn a_large_state_is_overwritten_on_small_volumes() {
 
 #[test]
 fn a_trace_shows_the_faults_and_the_logs_of_the_nodes() {
-    let line = "sim --whole-node --algorithm raft --seed 1 --faults kill --operations 100 --trace";
-    let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
+    let command_line =
+        "sim --whole-node --algorithm raft --seed 1 --faults kill --operations 100 --trace";
+    let output = xtask(&command_line.split_whitespace().collect::<Vec<_>>());
     let trace = text(&output.stdout);
     assert!(output.status.success(), "{trace}");
     assert!(
@@ -97,10 +101,10 @@ fn a_trace_shows_the_faults_and_the_logs_of_the_nodes() {
 #[test]
 fn seeds_find_planted_bugs_of_the_node_and_of_sessions() {
     for (bug, algorithm) in [("other-members", "paxos"), ("late-sequence", "raft")] {
-        let line = format!(
+        let command_line = format!(
             "sim --whole-node --algorithm {algorithm} --seeds 10 --operations 199 --plant {bug}"
         );
-        let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
+        let output = xtask(&command_line.split_whitespace().collect::<Vec<_>>());
         let stderr = text(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "{stderr}");
         assert!(
@@ -112,7 +116,7 @@ fn seeds_find_planted_bugs_of_the_node_and_of_sessions() {
 
 #[test]
 fn machine_resource_limit_is_not_a_violation() {
-    for (setup, status) in [
+    for (setup, expected_status) in [
         ("ulimit -Sn 16", 0),
         ("ulimit -n 64", 2),
         ("export TMPDIR=/nonexistent", 2),
@@ -125,16 +129,16 @@ fn machine_resource_limit_is_not_a_violation() {
             .arg(env!("CARGO_BIN_EXE_xtask"))
             .output()
             .expect("there is a shell");
-        assert_eq!(output.status.code(), Some(status), "{output:?}");
+        assert_eq!(output.status.code(), Some(expected_status), "{output:?}");
         assert!(!text(&output.stdout).contains("VIOLATED"), "{output:?}");
     }
 }
 
 #[test]
 fn a_required_situation_that_no_seed_reaches_fails_the_command() {
-    let line = "sim --whole-node --algorithm paxos --seeds 1 --nodes 1 --operations 10 --faults none \
+    let command_line = "sim --whole-node --algorithm paxos --seeds 1 --nodes 1 --operations 10 --faults none \
                 --require-situations";
-    let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
+    let output = xtask(&command_line.split_whitespace().collect::<Vec<_>>());
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{stderr}");
     assert!(

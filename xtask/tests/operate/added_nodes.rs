@@ -83,8 +83,8 @@ fn clients_find_an_added_node_at_its_new_address() {
     let file = cluster.config_path(4);
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace(&old_address, &new_address)).unwrap();
-    let move_to = |status, node: u16, to: &str| {
-        let move_arg = format!("{node}={to}");
+    let move_to = |status, node: u16, address: &str| {
+        let move_arg = format!("{node}={address}");
         directory.expect_exit(
             status,
             &[&["members", "--move", &move_arg], &CONFIG_ARGS[..]].concat(),
@@ -123,11 +123,11 @@ fn initial_member_moves_to_the_address_of_a_removed_member() {
     directory.expect_exit(0, &[&remove_args[..], &CONFIG_ARGS].concat());
     cluster.stop_node(3);
     cluster.stop_node(2);
-    let [from, to] = [1, 2].map(|index| cluster.addresses[index].to_string());
+    let [old_address, new_address] = [1, 2].map(|index| cluster.addresses[index].to_string());
     for node in [1, 2] {
         let file = cluster.config_path(node);
         let text = fs::read_to_string(&file).unwrap();
-        fs::write(&file, text.replace(&from, &to)).unwrap();
+        fs::write(&file, text.replace(&old_address, &new_address)).unwrap();
     }
     cluster.send_sighup();
     cluster.start_node(2, Path::new(crate::program()));

@@ -45,26 +45,26 @@ const CASES_WHILE_STOPPED: &[CommandCase] = &[
     ("node --rejoin old CONFIG", &[(FIXED_MEMBERSHIP_ALGORITHMS, "fixed members"), (LOG_ALGORITHMS, "other node"), ("shards", "other node")]),
 ];
 
-fn check(kind: &str) {
-    let (directory, addresses) = (TestDir::new(kind), free_addresses(2));
+fn check_all_commands(cluster_kind: &str) {
+    let (directory, addresses) = (TestDir::new(cluster_kind), free_addresses(2));
     let (own_address, spare_address) = (
         join_addresses(&addresses[..1]),
         join_addresses(&addresses[1..]),
     );
-    let includes_kind = |kinds: &str| kinds.split(' ').any(|candidate| candidate == kind);
-    let run = |(command, rejections): &CommandCase| {
+    let includes_kind = |kinds: &str| kinds.split(' ').any(|candidate| candidate == cluster_kind);
+    let check_case = |(command, rejections): &CommandCase| {
         let command = command.replace("CONFIG", "--config old/node-1.toml");
         let command = command
             .replace("OWN", &own_address)
             .replace("SPARE", &spare_address);
         let rejection = rejections.iter().find(|(kinds, _)| includes_kind(kinds));
-        let (status, expected) = rejection.map_or((0, ""), |(_, reason)| (2, reason));
+        let (status, expected_reason) = rejection.map_or((0, ""), |(_, reason)| (2, reason));
         let output = directory.expect_exit(status, &command.split(' ').collect::<Vec<_>>());
-        assert!(output.contains(expected), "{command}: {output}");
+        assert!(output.contains(expected_reason), "{command}: {output}");
     };
-    let (flag, value) = match kind {
+    let (flag, value) = match cluster_kind {
         "shards" => ("--shards", "2"),
-        _ => ("--algorithm", kind),
+        _ => ("--algorithm", cluster_kind),
     };
     directory.expect_exit(0, &["init", "old", "--at", &own_address, flag, value]);
     let mut cluster = Cluster::start(directory.0.join("old"), addresses[..1].to_vec());
@@ -75,12 +75,12 @@ fn check(kind: &str) {
     while !directory.run(&inspect_args).status.success() {
         assert!(Instant::now() < deadline, "the node does not start");
     }
-    CASES_WHILE_RUNNING.iter().for_each(run);
+    CASES_WHILE_RUNNING.iter().for_each(check_case);
     if includes_kind(LOG_ALGORITHMS) {
-        run(&("members --remove 2 CONFIG", &[]));
+        check_case(&("members --remove 2 CONFIG", &[]));
     }
     cluster.stop_node(1);
-    CASES_WHILE_STOPPED.iter().for_each(run);
+    CASES_WHILE_STOPPED.iter().for_each(check_case);
 
     // Only a node that accepts `--rejoin` is advised to use it.
     for entry in fs::read_dir(directory.0.join("old/data-1")).unwrap() {
@@ -106,7 +106,7 @@ macro_rules! each_command_works_or_says_why_not {
     ($($kind:ident),*) => {$(
         #[test]
         fn $kind() {
-            check(stringify!($kind));
+            check_all_commands(stringify!($kind));
         }
     )*};
 }
@@ -152,13 +152,13 @@ async fn a_node_without_peers_rejects_a_write_definitely() {
                 let result = client
                     .call(ClientId(1), Sequence(sequence), write.clone(), timeout)
                     .await;
-                let outcome = match result {
+                let execution_outcome = match result {
                     Ok(Answer::Done(_)) => Some(true),
                     Ok(Answer::Refused(Refusal::NotLeader(None)))
                     | Err(net_quic::CallError::Unreachable { .. }) => Some(false),
                     _ => None,
                 };
-                if outcome == Some(is_executed) {
+                if execution_outcome == Some(is_executed) {
                     return;
                 }
                 assert!(Instant::now() < deadline, "{algorithm}: {result:?}");

@@ -101,7 +101,7 @@ async fn check_backup_and_restore(algorithm: &str, other_algorithm: &str) {
         (5, algorithm),
         (3, other_algorithm),
     ] {
-        let (name, addresses) = (
+        let (cluster_dir, addresses) = (
             format!("new-{node_count}-{target_algorithm}/"),
             free_addresses(node_count),
         );
@@ -109,20 +109,20 @@ async fn check_backup_and_restore(algorithm: &str, other_algorithm: &str) {
         let args = [
             "restore",
             "state.backup",
-            &name,
+            &cluster_dir,
             "--at",
             &address_list,
             "--algorithm",
             target_algorithm,
         ];
         directory.expect_exit(0, &args);
-        let new_cluster = Cluster::start(directory.0.join(&name), addresses);
+        let new_cluster = Cluster::start(directory.0.join(&cluster_dir), addresses);
         let client = new_cluster.client("client");
         // The client sends the same call to the new cluster, as if it had not received the response.
         assert_eq!(
             call(&client, CLIENT_ID, 1, non_idempotent_operation()).await,
             first_result,
-            "{name}"
+            "{cluster_dir}"
         );
         key_counts.push(verify_keys(&client, writes_before_backup).await);
         // The new cluster takes load like any other.
@@ -158,9 +158,9 @@ async fn a_backup_of_multipaxos_is_restored_on_any_number_of_nodes_with_its_sess
 /// Starts a backup that would take minutes, and waits until some of it has arrived. `shell_prelude` is a
 /// shell command to run first.
 fn spawn_slow_backup(directory: &TestDir, shell_prelude: &str) -> Child {
-    let line = "exec \"$0\" backup state.backup --per-second 1 --config old/node-1.toml";
+    let backup_command = "exec \"$0\" backup state.backup --per-second 1 --config old/node-1.toml";
     let backup_process = Command::new("sh")
-        .args(["-c", &format!("{shell_prelude}{line}")])
+        .args(["-c", &format!("{shell_prelude}{backup_command}")])
         .arg(crate::program())
         .current_dir(&directory.0)
         .spawn()
@@ -243,9 +243,9 @@ fn a_backup_moves_to_another_node_when_its_source_dies() {
             ],
         );
     }
-    let line = "backup state.backup --per-second 1MiB --config old/node-1.toml";
+    let command_line = "backup state.backup --per-second 1MiB --config old/node-1.toml";
     let backup_process = Command::new(crate::program())
-        .args(line.split(' '))
+        .args(command_line.split(' '))
         .current_dir(&directory.0)
         .stdout(Stdio::null())
         .stderr(Stdio::piped())

@@ -51,10 +51,10 @@ fn replaced_key_is_rejected_and_new_key_is_accepted() {
     directory.expect_exit(0, &kv_args);
 
     // Repeat the command as after a full disk: the new certificate exists, but the new key does not.
-    let key = directory.0.join("old/node-1.key");
-    let old_key = fs::read(&key).unwrap();
+    let key_file = directory.0.join("old/node-1.key");
+    let old_key = fs::read(&key_file).unwrap();
     directory.expect_exit(0, &["certs", "old", "--replace", "node-1"]);
-    fs::write(&key, old_key).unwrap();
+    fs::write(&key_file, old_key).unwrap();
     directory.expect_exit(0, &["certs", "old", "--replace", "node-1"]);
     // The process at the address still has the old key.
     directory.expect_exit(2, &kv_args);
@@ -169,14 +169,14 @@ fn authority_is_replaced_again_if_its_key_leaks_during_rotation() {
     let read_ca_key = || fs::read(directory.0.join("new/ca.key")).unwrap();
     let replace_args = ["--replace", "ca"];
     assert!(!run_certs(&replace_args).contains("resuming"));
-    let leaked_contents = read_ca_key();
+    let leaked_ca_key = read_ca_key();
     // The operator believes that the command was interrupted.
     let message = run_certs(&replace_args);
     assert!(
         message.contains("resuming") && message.contains("delete new/ca.key"),
         "{message}"
     );
-    assert_eq!(read_ca_key(), leaked_contents);
+    assert_eq!(read_ca_key(), leaked_ca_key);
     // A copy of the directory may have lost its access rights.
     let set_key_mode = |mode| {
         let mode = fs::Permissions::from_mode(mode);
@@ -188,12 +188,12 @@ fn authority_is_replaced_again_if_its_key_leaks_during_rotation() {
         message.contains("chmod 600") && message.contains("delete new/ca.key"),
         "{message}"
     );
-    assert_eq!(read_ca_key(), leaked_contents);
+    assert_eq!(read_ca_key(), leaked_ca_key);
     set_key_mode(0o600);
 
     run_certs(&["--renew"]);
     let read_trusted_cas = || fs::read_to_string(directory.0.join("new/ca.pem")).unwrap();
-    let original_contents = read_trusted_cas();
+    let original_trusted_cas = read_trusted_cas();
     let message = directory.expect_exit(2, &[&["certs", "new"], &replace_args[..]].concat());
     assert!(
         message.contains("new --renew`") && message.contains("delete new/ca.key"),
@@ -201,7 +201,7 @@ fn authority_is_replaced_again_if_its_key_leaks_during_rotation() {
     );
     assert_eq!(
         (read_ca_key(), read_trusted_cas()),
-        (leaked_contents.clone(), original_contents)
+        (leaked_ca_key.clone(), original_trusted_cas)
     );
 
     fs::remove_file(directory.0.join("new/ca.key")).unwrap();
@@ -210,7 +210,7 @@ fn authority_is_replaced_again_if_its_key_leaks_during_rotation() {
         message.contains("copied it before") && !message.contains("resuming"),
         "{message}"
     );
-    assert_ne!(read_ca_key(), leaked_contents);
+    assert_ne!(read_ca_key(), leaked_ca_key);
     run_certs(&["--renew"]);
     run_certs(&["--drop-old-ca"]);
     assert_eq!(read_trusted_cas().matches("BEGIN CERTIFICATE").count(), 1);
@@ -274,22 +274,22 @@ fn the_old_authority_stays_for_a_certificate_whose_key_is_elsewhere() {
     );
 
     // The certificate is unreadable: it is damaged, or a symlink to a disk that is not mounted.
-    let certificate = directory.0.join("new/node-2.pem");
-    let intact_pem = fs::read_to_string(&certificate).unwrap();
+    let certificate_file = directory.0.join("new/node-2.pem");
+    let intact_pem = fs::read_to_string(&certificate_file).unwrap();
     let mut lines = intact_pem.lines().collect::<Vec<_>>();
     lines.remove(3);
-    fs::write(&certificate, lines.join("\n")).unwrap();
+    fs::write(&certificate_file, lines.join("\n")).unwrap();
     let message = directory.expect_exit(2, &drop_old_ca_args);
     assert!(
         message.contains("node-2.pem") && message.contains("damaged"),
         "{message}"
     );
-    fs::remove_file(&certificate).unwrap();
-    symlink("unmounted/node-2.pem", &certificate).unwrap();
+    fs::remove_file(&certificate_file).unwrap();
+    symlink("unmounted/node-2.pem", &certificate_file).unwrap();
     let message = directory.expect_exit(2, &drop_old_ca_args);
     assert!(message.contains("node-2.pem"), "{message}");
-    fs::remove_file(&certificate).unwrap();
-    fs::write(&certificate, intact_pem).unwrap();
+    fs::remove_file(&certificate_file).unwrap();
+    fs::write(&certificate_file, intact_pem).unwrap();
 
     fs::rename(&moved_key, &key_file).unwrap();
     directory.expect_exit(0, &renew_args);
@@ -314,9 +314,9 @@ fn certs_renew_skips_foreign_files_and_reports_an_invalid_one() {
         fs::write(file(name), b"\x00\x05\x16\x07\x00\x02").unwrap();
     }
     // A saved authority, and the certificate of another program.
-    for kind in ["pem", "key"] {
-        let saved_path = file(&format!("ca-old.{kind}"));
-        fs::copy(file(&format!("ca.{kind}")), saved_path).unwrap();
+    for extension in ["pem", "key"] {
+        let saved_path = file(&format!("ca-old.{extension}"));
+        fs::copy(file(&format!("ca.{extension}")), saved_path).unwrap();
     }
     fs::write(file("web.pem"), FOREIGN_CERTIFICATE).unwrap();
     fs::write(file("web.key"), "its own").unwrap();
@@ -349,7 +349,7 @@ fn a_revoked_certificate_fails_the_check_and_the_start() {
         0,
         &["found", "old", "--at", &join_addresses(&free_addresses(1))],
     );
-    let files = ["pem", "key"].map(|kind| directory.0.join(format!("old/node-1.{kind}")));
+    let files = ["pem", "key"].map(|extension| directory.0.join(format!("old/node-1.{extension}")));
     let leaked_contents = files.each_ref().map(|file| fs::read(file).unwrap());
     directory.expect_exit(0, &["certs", "old", "--replace", "node-1"]);
     let file = directory.0.join("old/node-1.toml");

@@ -18,9 +18,9 @@ async fn replicas_agree_under_load_on_request_and_at_intervals() {
     cluster.configure(&[("checksum_interval", "\"50ms\"")]);
     cluster.send_sighup();
     let operator = cluster.client("operator");
-    let has_repeated = async || match inspect(&operator, 1).await {
+    let check_checksums_repeated = async || match inspect(&operator, 1).await {
         Some(status) if status["checksums"]["recent"][2].is_object() => Ok(()),
         status => Err(status),
     };
-    retry(TIMEOUT, has_repeated).await;
+    retry(TIMEOUT, check_checksums_repeated).await;
 }

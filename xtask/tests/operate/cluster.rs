@@ -195,14 +195,14 @@ impl Cluster {
             let command = ["members", "--config", "old/node-1.toml"];
             directory.expect_exit(0, &[&command, args].concat())
         };
-        let (address, name) = (free_addresses(1)[0].to_string(), node.to_string());
+        let (address, node_arg) = (free_addresses(1)[0].to_string(), node.to_string());
         let output = run_members(&["--add", &address]);
         assert!(
-            output.starts_with(&format!("node {name} belongs")),
+            output.starts_with(&format!("node {node_arg} belongs")),
             "{output}"
         );
         self.start_node(node, Path::new(crate::program()));
-        run_members(&["--promote", &name]);
+        run_members(&["--promote", &node_arg]);
         address
     }
 
@@ -229,15 +229,15 @@ impl Cluster {
 
     /// Sets top-level keys of every node's file, as an operator does with an editor. The nodes
     /// apply them at SIGHUP.
-    pub(crate) fn configure(&self, values: &[(&str, &str)]) {
+    pub(crate) fn configure(&self, settings: &[(&str, &str)]) {
         for node in self.children.keys() {
             let file = self.config_path(*node);
             let text = fs::read_to_string(&file).unwrap();
             let is_retained = |line: &&str| {
                 let key = line.split(" = ").next().unwrap();
-                values.iter().all(|(changed_key, _)| *changed_key != key)
+                settings.iter().all(|(changed_key, _)| *changed_key != key)
             };
-            let new_values = values.iter().filter(|(_, value)| !value.is_empty());
+            let new_values = settings.iter().filter(|(_, value)| !value.is_empty());
             let new_lines = new_values.map(|(key, value)| format!("{key} = {value}"));
             let kept_lines = text.lines().filter(is_retained).map(str::to_owned);
             let lines: Vec<_> = new_lines.chain(kept_lines).collect();
@@ -369,14 +369,16 @@ pub(crate) async fn inspect(operator: &Client, node: u16) -> Option<serde_json::
 /// Waits until every running node's status has this property.
 pub(crate) async fn wait_for_all_nodes(
     cluster: &Cluster,
-    expected: &str,
+    condition_description: &str,
     condition: impl Fn(&serde_json::Value) -> bool,
 ) {
     let operator = cluster.client("operator");
     for node in cluster.children.keys() {
         let attempt = async || match inspect(&operator, *node).await {
             Some(status) if condition(&status) => Ok(()),
-            status => Err(format!("node {node} never {expected}: {status:?}")),
+            status => Err(format!(
+                "node {node} never {condition_description}: {status:?}"
+            )),
         };
         retry(TIMEOUT, attempt).await;
     }
@@ -407,10 +409,10 @@ impl Load {
 
     /// Starts a load whose keys have the prefix `prefix`.
     pub(crate) fn with_key_prefix(client: Client, prefix: &'static str) -> Self {
-        Self::with_requests(client, move |number| {
+        Self::with_requests(client, move |write_index| {
             kv::put(
-                format!("{prefix}-{number}").as_bytes(),
-                &number.to_le_bytes(),
+                format!("{prefix}-{write_index}").as_bytes(),
+                &write_index.to_le_bytes(),
             )
         })
     }
@@ -421,13 +423,13 @@ impl Load {
         make_request: impl Fn(u64) -> Bytes + Send + 'static,
     ) -> Self {
         let (write_count, stop_flag) = (Arc::<AtomicU64>::default(), Arc::<AtomicU64>::default());
-        let (count, task_stop_flag) = (Arc::clone(&write_count), Arc::clone(&stop_flag));
+        let (task_write_count, task_stop_flag) = (Arc::clone(&write_count), Arc::clone(&stop_flag));
         let task = tokio::spawn(async move {
             let mut session = client.session(TIMEOUT).await.unwrap();
             while task_stop_flag.load(SeqCst) == 0 {
-                let request = make_request(count.load(SeqCst));
+                let request = make_request(task_write_count.load(SeqCst));
                 session.call(request).await.expect("no request fails");
-                count.fetch_add(1, SeqCst);
+                task_write_count.fetch_add(1, SeqCst);
             }
         });
         Self {

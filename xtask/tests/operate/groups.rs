@@ -24,8 +24,8 @@ const GROUPS: [GroupId; 3] = [GroupId(1), GroupId(2), GroupId(3)];
 const CLIENT_ID: ClientId = ClientId(77);
 
 /// Runs a command line whose words contain no spaces.
-fn run(directory: &TestDir, status: i32, line: &str) -> String {
-    block_in_place(|| directory.expect_exit(status, &line.split(' ').collect::<Vec<_>>()))
+fn run(directory: &TestDir, status: i32, command_line: &str) -> String {
+    block_in_place(|| directory.expect_exit(status, &command_line.split(' ').collect::<Vec<_>>()))
 }
 
 /// An operation whose result differs if it is executed twice.
@@ -82,12 +82,13 @@ async fn all_groups_are_backed_up_and_restored_together() {
     for (node_count, algorithm) in [(1, "raft"), (3, "multipaxos")] {
         let addresses = free_addresses(node_count);
         let address_list = join_addresses(&addresses);
-        let line = format!("restore all {algorithm} --at {address_list} --algorithm {algorithm}");
-        run(&directory, 0, &line);
+        let command_line =
+            format!("restore all {algorithm} --at {address_list} --algorithm {algorithm}");
+        run(&directory, 0, &command_line);
         let new_cluster = Cluster::start(directory.0.join(algorithm), addresses);
         let client = new_cluster.client("client");
-        for (group, count) in GROUPS.into_iter().zip(acknowledged_counts) {
-            verify_keys(&client.group(group), count).await;
+        for (group, acknowledged_count) in GROUPS.into_iter().zip(acknowledged_counts) {
+            verify_keys(&client.group(group), acknowledged_count).await;
             write_keys(&client, group, 3).await;
         }
         assert_eq!(
@@ -102,8 +103,8 @@ async fn all_groups_are_backed_up_and_restored_together() {
         );
         // Every key is routed to the same group as before.
         for key in ["a", "b", "c", "d"] {
-            let line = format!("kv {key} --config {algorithm}/node-1.toml");
-            assert_eq!(run(&directory, 0, &line).trim_end(), key);
+            let command_line = format!("kv {key} --config {algorithm}/node-1.toml");
+            assert_eq!(run(&directory, 0, &command_line).trim_end(), key);
         }
     }
 }
@@ -116,9 +117,11 @@ async fn a_partial_backup_of_groups_never_looks_complete() {
     let (file, copy) = (directory.0.join("all"), directory.0.join("copy"));
     let intact_bytes = fs::read(&file).unwrap();
 
-    let line = "backup all --per-second 1 --config old/node-1.toml";
+    let command_line = "backup all --per-second 1 --config old/node-1.toml";
     let mut command = Command::new(crate::program());
-    let command = command.args(line.split(' ')).current_dir(&directory.0);
+    let command = command
+        .args(command_line.split(' '))
+        .current_dir(&directory.0);
     let mut backup_process = command.spawn().unwrap();
     // The first group is complete, and the rate limit holds up the others.
     let partial_file = directory.0.join("all.part");
@@ -211,8 +214,11 @@ async fn each_group_is_recovered_from_its_own_best_survivor() {
     run(&directory, 0, &format!("{recover_args} --accept-loss"));
     let new_cluster = Cluster::start(directory.0.join("new"), addresses);
     let client = new_cluster.client("client");
-    for (group, count) in GROUPS.into_iter().zip(write_counts) {
-        assert_eq!(verify_keys(&client.group(group), count).await, count);
+    for (group, write_count) in GROUPS.into_iter().zip(write_counts) {
+        assert_eq!(
+            verify_keys(&client.group(group), write_count).await,
+            write_count
+        );
         write_keys(&client, group, 3).await;
     }
 
@@ -285,13 +291,13 @@ async fn the_groups_of_a_service_are_found_on_all_of_its_nodes() {
     let mut service = Service::start(&cluster, 3, &placement).await;
     let mut write_counts = Vec::new();
     for (group, _) in placement {
-        let count = write_keys(
+        let write_count = write_keys(
             &cluster.client().unwrap(),
             GroupId(group),
             3 + u64::from(group),
         )
         .await;
-        write_counts.push((GroupId(group), count));
+        write_counts.push((GroupId(group), write_count));
     }
     service.hosts[1].remove(GroupId(5)).await.unwrap();
     write_counts.remove(1);
@@ -304,10 +310,10 @@ async fn the_groups_of_a_service_are_found_on_all_of_its_nodes() {
         let new_cluster = ClusterDir::open_or_create(&directory.0.join(name), addresses).unwrap();
         let service = Service::start(&new_cluster, 1, &[(0, &[1]), (7, &[1]), (9, &[1])]).await;
         assert_eq!(service.hosts[0].groups().len(), write_counts.len());
-        for (group, count) in &write_counts {
+        for (group, write_count) in &write_counts {
             assert_eq!(
-                verify_keys(&new_cluster.client().unwrap().group(*group), *count).await,
-                *count
+                verify_keys(&new_cluster.client().unwrap().group(*group), *write_count).await,
+                *write_count
             );
         }
         service.shutdown().await;
@@ -360,8 +366,9 @@ async fn the_groups_of_a_service_are_found_on_all_of_its_nodes() {
     );
 
     service.shutdown().await;
-    let read = |node| HostSurvivor::read::<MultiPaxos>(&cluster.data(NodeId(node))).unwrap();
-    let (hosts, destination) = ([1, 2, 3].map(read), directory.0.join("recovered"));
+    let read_survivor =
+        |node| HostSurvivor::read::<MultiPaxos>(&cluster.data(NodeId(node))).unwrap();
+    let (hosts, destination) = ([1, 2, 3].map(read_survivor), directory.0.join("recovered"));
     recovery::create_cluster::<MultiPaxos>(
         Source::Hosts(&hosts),
         &destination,

@@ -67,8 +67,8 @@ impl Pod {
 #[test]
 fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
     let pod = Pod::new("pod");
-    let file = |name: &str| pod.directory.0.join(name);
-    let xtask = file("xtask");
+    let path_of = |name: &str| pod.directory.0.join(name);
+    let xtask = path_of("xtask");
     symlink(crate::program(), &xtask).unwrap();
     let xtask = xtask.to_str().unwrap();
     let address = free_addresses(1)[0].to_string();
@@ -81,17 +81,17 @@ fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
     run_init_script();
     assert_eq!(pod.container_command(), "node --config node.toml\n");
     // The operator has forgotten the certificate.
-    fs::write(file("data/rejoin"), "").unwrap();
+    fs::write(path_of("data/rejoin"), "").unwrap();
     for _ in 0..2 {
         assert_eq!(pod.container_command(), "node --config node.toml\n");
     }
 
-    fs::create_dir(file("data/operator")).unwrap();
+    fs::create_dir(path_of("data/operator")).unwrap();
     for name in ["ca.pem", "operator.pem", "operator.key"] {
-        let copy = file("data/operator").join(name);
-        fs::copy(file("secret").join(name), copy).unwrap();
+        let copy = path_of("data/operator").join(name);
+        fs::copy(path_of("secret").join(name), copy).unwrap();
     }
-    fs::write(file("data/rejoin"), "").unwrap();
+    fs::write(path_of("data/rejoin"), "").unwrap();
     for _ in 0..2 {
         // There is no other node.
         let output = pod.run(&pod.main_script, xtask);
@@ -104,24 +104,28 @@ fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
         run_init_script();
     }
     // The operator gives up, and the node starts on its disk.
-    fs::remove_file(file("data/rejoining")).unwrap();
+    fs::remove_file(path_of("data/rejoining")).unwrap();
     run_init_script();
     assert_eq!(pod.container_command(), "node --config node.toml\n");
-    fs::write(file("data/rejoin"), "").unwrap();
+    fs::write(path_of("data/rejoin"), "").unwrap();
     assert_eq!(
         pod.container_command(),
         "node --config node.toml --rejoin operator\n"
     );
     // The configuration that a node writes once it is readmitted.
     let simulate_readmission = |disk: &str| {
-        let text = fs::read_to_string(file("data/node.toml")).unwrap();
+        let text = fs::read_to_string(path_of("data/node.toml")).unwrap();
         let (_, rest) = text.split_once('\n').unwrap();
-        fs::write(file("data/node.toml"), format!("disk = \"{disk}\"\n{rest}")).unwrap();
+        fs::write(
+            path_of("data/node.toml"),
+            format!("disk = \"{disk}\"\n{rest}"),
+        )
+        .unwrap();
     };
     simulate_readmission("0a");
     assert_eq!(pod.container_command(), "node --config node.toml\n");
     // Another disk is lost.
-    fs::write(file("data/rejoin"), "").unwrap();
+    fs::write(path_of("data/rejoin"), "").unwrap();
     for _ in 0..2 {
         assert_eq!(
             pod.container_command(),
@@ -136,12 +140,12 @@ fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
 #[test]
 fn a_pod_of_a_restored_cluster_waits_for_its_data() {
     let pod = Pod::new("restored-pod");
-    let file = |name: &str| pod.directory.0.join(name);
+    let path_of = |name: &str| pod.directory.0.join(name);
     let address = free_addresses(1)[0].to_string();
     // A new cluster has the same files as a restored cluster.
     pod.directory
         .expect_exit(0, &["found", "secret", "--at", &address]);
-    let xtask = file("xtask");
+    let xtask = path_of("xtask");
     symlink(crate::program(), &xtask).unwrap();
     let mut shell = Pod::shell(&pod.init_script, xtask.to_str().unwrap());
     let mut init_process = shell.stderr(Stdio::piped()).spawn().unwrap();
@@ -149,7 +153,7 @@ fn a_pod_of_a_restored_cluster_waits_for_its_data() {
     let mut output = String::new();
     stderr.read_line(&mut output).unwrap();
     // Do this before the assertions, so that a waiting script always exits.
-    fs::rename(file("secret/data-1"), file("data/data-1")).unwrap();
+    fs::rename(path_of("secret/data-1"), path_of("data/data-1")).unwrap();
     let status = init_process.wait().unwrap();
     assert!(
         output.contains("waiting for the directory data-1"),
@@ -191,8 +195,8 @@ fn publish_secret(source: &Path, mount: &Path, version: u32) {
 #[test]
 fn pod_reads_settings_at_startup_and_reloads_certificates_from_the_secret() {
     let (pod, addresses) = (Pod::new("secret-pod"), free_addresses(1));
-    let file = |name: &str| pod.directory.0.join(name);
-    symlink(crate::program(), file("xtask")).unwrap();
+    let path_of = |name: &str| pod.directory.0.join(name);
+    symlink(crate::program(), path_of("xtask")).unwrap();
     let bootstrap_args = [
         "found",
         "kube",
@@ -201,41 +205,41 @@ fn pod_reads_settings_at_startup_and_reloads_certificates_from_the_secret() {
         &join_addresses(&addresses),
     ];
     pod.directory.expect_exit(0, &bootstrap_args);
-    let update_secret = |version| publish_secret(&file("kube"), &file("secret"), version);
+    let update_secret = |version| publish_secret(&path_of("kube"), &path_of("secret"), version);
     let init_and_read_config = || {
-        let init_output = pod.run(&pod.init_script, file("xtask").to_str().unwrap());
+        let init_output = pod.run(&pod.init_script, path_of("xtask").to_str().unwrap());
         assert!(init_output.status.success(), "{init_output:?}");
-        let text = fs::read_to_string(file("data/node.toml")).unwrap();
+        let text = fs::read_to_string(path_of("data/node.toml")).unwrap();
         text.parse::<toml::Table>().unwrap()
     };
     update_secret(1);
     let mut expected_config = init_and_read_config();
     assert!(expected_config.contains_key("disk"));
-    let text = fs::read_to_string(file("kube/node-1.toml")).unwrap();
+    let text = fs::read_to_string(path_of("kube/node-1.toml")).unwrap();
     let text = format!("calls_open = 99\ndisk = \"0a\"\n{text}");
-    fs::write(file("kube/node-1.toml"), text).unwrap();
+    fs::write(path_of("kube/node-1.toml"), text).unwrap();
     update_secret(2);
     expected_config.insert("calls_open".to_owned(), 99.into());
     assert_eq!(init_and_read_config(), expected_config);
 
-    symlink("node.toml", file("data/node-1.toml")).unwrap();
-    let cluster = Cluster::start(file("data"), addresses);
+    symlink("node.toml", path_of("data/node-1.toml")).unwrap();
+    let cluster = Cluster::start(path_of("data"), addresses);
     pod.directory
         .expect_exit(0, &["kv", "key", "1", "--config", "kube/node-1.toml"]);
-    let key = fs::read(file("kube/node-1.key")).unwrap();
-    fs::copy(file("kube/client.key"), file("kube/node-1.key")).unwrap();
+    let original_key = fs::read(path_of("kube/node-1.key")).unwrap();
+    fs::copy(path_of("kube/client.key"), path_of("kube/node-1.key")).unwrap();
     update_secret(3);
     cluster.wait_for_log(1, "the old identity stays in use");
-    fs::write(file("kube/node-1.key"), key).unwrap();
+    fs::write(path_of("kube/node-1.key"), original_key).unwrap();
     pod.directory
         .expect_exit(0, &["certs", "kube", "--renew", "--days", "200"]);
     update_secret(4);
     cluster.wait_for_log(1, "the certificate is valid for 199 days");
 
     // The Secret gets its first revocation list while the pod runs.
-    fs::create_dir(file("leaked")).unwrap();
+    fs::create_dir(path_of("leaked")).unwrap();
     for name in ["node-1.toml", "ca.pem", "operator.pem", "operator.key"] {
-        fs::copy(file("kube").join(name), file("leaked").join(name)).unwrap();
+        fs::copy(path_of("kube").join(name), path_of("leaked").join(name)).unwrap();
     }
     let inspect = |status, config| {
         pod.directory
@@ -271,8 +275,8 @@ kubectl() {
 
 #[test]
 fn the_rollout_fails_if_any_request_to_the_api_fails() {
-    let rollout = include_str!("../../../docs/operating/kubernetes-rollout.sh");
-    let script = format!("{FAKE_KUBECTL}{rollout}");
+    let rollout_script = include_str!("../../../docs/operating/kubernetes-rollout.sh");
+    let script = format!("{FAKE_KUBECTL}{rollout_script}");
     for (shell, pods) in [("sh", &["consensus-0"][..]), ("bash", &[])] {
         for failing_call in 0_u32.. {
             let directory = TestDir::new("rollout");
@@ -284,14 +288,18 @@ fn the_rollout_fails_if_any_request_to_the_api_fails() {
                 .env("FAILING", failing_call.to_string());
             let output = command.output().unwrap();
             let call_count = fs::read_to_string(directory.0.join("calls")).unwrap();
-            let succeeds = call_count.trim().parse::<u32>().unwrap() <= failing_call;
+            let should_succeed = call_count.trim().parse::<u32>().unwrap() <= failing_call;
             assert_eq!(
                 output.status.success(),
-                succeeds,
+                should_succeed,
                 "{shell} {failing_call}: {output:?}"
             );
-            assert_eq!(output.stdout.ends_with(b"done\n"), succeeds, "{output:?}");
-            if succeeds {
+            assert_eq!(
+                output.stdout.ends_with(b"done\n"),
+                should_succeed,
+                "{output:?}"
+            );
+            if should_succeed {
                 assert!(directory.0.join("evicted").exists());
                 break;
             }

@@ -17,18 +17,18 @@ const VALUE_BYTES: usize = 64 << 10;
 const CLIENT_COUNT: u64 = 8;
 
 /// Writes `count` values of 64 KiB.
-async fn write_large_values(client: &Client, count: u64) {
+async fn write_large_values(client: &Client, value_count: u64) {
     let writers = (0..CLIENT_COUNT).map(|writer| {
         let client = client.clone();
         tokio::spawn(async move {
             let mut session = client.session(TIMEOUT).await.unwrap();
-            for number in (writer..count).step_by(CLIENT_COUNT as usize) {
+            for key_index in (writer..value_count).step_by(CLIENT_COUNT as usize) {
                 // All values differ, so that no compression can make them smaller.
-                let value = number
+                let value = key_index
                     .wrapping_mul(0x9E37_79B9_7F4A_7C15)
                     .to_le_bytes()
                     .repeat(VALUE_BYTES / 8);
-                let put = kv::put(format!("large-{number}").as_bytes(), &value);
+                let put = kv::put(format!("large-{key_index}").as_bytes(), &value);
                 session.call(put).await.expect("no request fails");
             }
         })
@@ -63,7 +63,7 @@ async fn measure_latencies(client: &Client, stop_flag: Arc<AtomicBool>) -> Vec<D
 
 fn print_percentiles(label: &str, latencies: &[Duration]) {
     let latency_at_permille =
-        |share: usize| latencies[(latencies.len() * share / 1000).min(latencies.len() - 1)];
+        |permille: usize| latencies[(latencies.len() * permille / 1000).min(latencies.len() - 1)];
     println!(
         "{label}: {} writes, p50 {:?}, p99 {:?}, longest {:?}",
         latencies.len(),

@@ -132,15 +132,15 @@ async fn two_blank_disks_form_no_cluster_of_shards() {
 /// The nodes are idle: no write has to fail for them to notice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_exits_when_its_data_directory_is_deleted() {
-    let kinds = [
+    let cluster_kinds = [
         ("raft", ""),
         ("multipaxos", "groups = 2"),
         ("paxos", ""),
         ("twophase", "shards = 2"),
         ("threephase", ""),
     ];
-    let mut nodes = Vec::new();
-    for (algorithm, config_line) in kinds {
+    let mut clusters = Vec::new();
+    for (algorithm, config_line) in cluster_kinds {
         let (directory, addresses) = (
             TestDir::new(&format!("deleted-{algorithm}")),
             free_addresses(1),
@@ -171,9 +171,9 @@ async fn a_node_exits_when_its_data_directory_is_deleted() {
         while cluster.dir.join("data-1").exists() {
             let _ = fs::remove_dir_all(cluster.dir.join("data-1"));
         }
-        nodes.push((cluster, directory));
+        clusters.push((cluster, directory));
     }
-    for (cluster, _directory) in &mut nodes {
+    for (cluster, _directory) in &mut clusters {
         cluster.wait_for_log(1, "data-1 was deleted, moved or replaced");
         assert!(!cluster.wait_for_exit(1).success());
     }

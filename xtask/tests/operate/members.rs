@@ -18,9 +18,10 @@ fn the_file_of_an_initial_member_shows_the_current_members() {
     run(&["members", "--promote", "4"]);
     let output = run(&["members", "--add", &address]);
     assert!(output.contains("votes already"), "{output}");
-    let row = |table: &str, node: &str| {
+    let row = |table: &str, row_prefix: &str| {
         let mut rows = table.lines().map(str::trim);
-        rows.find(|row| row.starts_with(node)).map(str::to_owned)
+        rows.find(|row| row.starts_with(row_prefix))
+            .map(str::to_owned)
     };
     // If the machine stalls node 4 between the two commands, another node is elected.
     let tables = (0..3).map(|_| {
@@ -166,20 +167,20 @@ fn wal_shows_the_entry_of_the_named_group() {
         // Longer than two lines of the output, which has 16 bytes in each.
         let value = group.to_string().repeat(32);
         let output = directory.expect_exit(0, &[&["kv", &key, &value], &CONFIG_ARGS[..]].concat());
-        let entry = output.trim().strip_prefix("written as entry ").unwrap();
-        (group.to_string(), entry.to_owned(), value)
+        let entry_index = output.trim().strip_prefix("written as entry ").unwrap();
+        (group.to_string(), entry_index.to_owned(), value)
     });
     // A retried call has two entries, so the indexes may differ. Both groups have the lower one.
-    let indexes = writes.iter().map(|(_, entry, _)| entry);
+    let indexes = writes.iter().map(|(_, entry_index, _)| entry_index);
     let common_index = indexes
-        .min_by_key(|entry| entry.parse::<u64>().unwrap())
+        .min_by_key(|entry_index| entry_index.parse::<u64>().unwrap())
         .unwrap();
     cluster.stop_node(1);
     let run_wal = |status, args: &[&str]| {
         directory.expect_exit(status, &[&["wal", "old/data-1"], args].concat())
     };
-    for (group, entry, value) in &writes {
-        let output = run_wal(0, &["--entry", entry, "--group", group]);
+    for (group, entry_index, value) in &writes {
+        let output = run_wal(0, &["--entry", entry_index, "--group", group]);
         assert!(output.contains(&value[..16]), "{output}");
     }
     let output = run_wal(2, &["--entry", common_index]);

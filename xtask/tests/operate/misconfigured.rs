@@ -103,7 +103,7 @@ async fn a_node_with_another_algorithm_does_not_serve() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_other_settings_is_not_readmitted() {
-    for (algorithm, common_line, mismatched_line, expected) in [
+    for (algorithm, common_line, mismatched_line, expected_error) in [
         (
             "twophase",
             "shards = 4",
@@ -127,7 +127,7 @@ async fn a_node_with_other_settings_is_not_readmitted() {
         replace_in(&cluster.config_path(1), common_line, mismatched_line);
         let rejoin_args = ["node", "--config", "old/node-1.toml", "--rejoin", "old"];
         let error = block_in_place(|| directory.expect_exit(2, &rejoin_args));
-        assert!(error.contains(expected), "{error}");
+        assert!(error.contains(expected_error), "{error}");
         // Nothing was changed: the node starts on its disk again.
         replace_in(&cluster.config_path(1), mismatched_line, common_line);
         cluster.start_node(1, crate::program().as_ref());

@@ -203,8 +203,9 @@ async fn no_node_shows_a_leader_when_the_coordinator_has_lost_its_majority() {
     cluster.kill_node(5);
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        let pages = [0, 1, 2]
-            .map(|node: usize| wait_for_status(monitor_addresses[node], "GET /metrics", 200));
+        let pages = [0, 1, 2].map(|node_index: usize| {
+            wait_for_status(monitor_addresses[node_index], "GET /metrics", 200)
+        });
         // The alert takes the maximum of this metric, so at least one node must export it.
         if sum_metric(&pages, "consensus_leader_known ") == 0.0 {
             let page = &pages[2];
@@ -237,12 +238,12 @@ async fn nodes_report_their_health() {
     let write_count = load.finish().await;
 
     let pages = monitor_addresses.map(|address| wait_for_status(address, "GET /metrics", 200));
-    let sum = |name: &str| sum_metric(&pages, name);
-    assert_eq!(sum("consensus_is_leader "), 1.0);
-    assert_eq!(sum("consensus_leader_known "), 3.0);
-    assert!(sum("consensus_call_duration_seconds_count ") >= write_count as f64);
-    assert!(sum("consensus_disk_syncs_total ") > 0.0);
-    assert_eq!(sum("consensus_peer_connected{peer=\"1\"} "), 2.0);
+    let metric_sum = |name: &str| sum_metric(&pages, name);
+    assert_eq!(metric_sum("consensus_is_leader "), 1.0);
+    assert_eq!(metric_sum("consensus_leader_known "), 3.0);
+    assert!(metric_sum("consensus_call_duration_seconds_count ") >= write_count as f64);
+    assert!(metric_sum("consensus_disk_syncs_total ") > 0.0);
+    assert_eq!(metric_sum("consensus_peer_connected{peer=\"1\"} "), 2.0);
     assert_eq!(
         wait_for_status(monitor_addresses[0], "POST /metrics", 405),
         "GET only\n"

@@ -103,19 +103,19 @@ fn a_check_names_every_problem_and_changes_nothing() {
     assert!(output.contains("holds no log; format it"), "{output}");
     assert!(!cluster.file("data-1").exists());
     cluster.expect_success(&["node", "--config", "1.toml", "--format"]);
-    let names = || {
+    let list_data_dir = || {
         let entries = fs::read_dir(cluster.file("data-1")).unwrap();
-        let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).collect();
-        names.sort();
-        names
+        let mut file_names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).collect();
+        file_names.sort();
+        file_names
     };
-    let names_before = names();
+    let file_names_before = list_data_dir();
     cluster.expect_success(&check_args);
-    assert_eq!(names(), names_before);
+    assert_eq!(list_data_dir(), file_names_before);
 
     let valid_config = fs::read_to_string(cluster.file("1.toml")).unwrap();
-    let listen = valid_config.split('"').nth(5).unwrap().to_owned();
-    let blocking_socket = UdpSocket::bind(&listen).unwrap();
+    let listen_address = valid_config.split('"').nth(5).unwrap().to_owned();
+    let blocking_socket = UdpSocket::bind(&listen_address).unwrap();
     let invalid_config = valid_config
         .replace("\"raft\"", "\"craft\"")
         .replace("node-1.key", "node-2.key");
@@ -126,7 +126,7 @@ fn a_check_names_every_problem_and_changes_nothing() {
         "algorithm `craft` is not one of",
         "node 3 has two [[peer]] entries",
         "is not that of the certificate in",
-        &format!("cannot listen at {listen}"),
+        &format!("cannot listen at {listen_address}"),
     ] {
         let lines = output.lines().filter(|line| line.contains(problem));
         assert_eq!(lines.count(), 1, "{problem}: {output}");
@@ -165,8 +165,8 @@ fn duplicate_address_prevents_startup_only_with_fixed_members() {
         output.contains(&duplicate_address_error) && output.contains("removed"),
         "{output}"
     );
-    let log = cluster.file("data-1/0000000000000001.wal");
-    let node = cluster.start("1.toml", || log.exists());
+    let segment_file = cluster.file("data-1/0000000000000001.wal");
+    let node = cluster.start("1.toml", || segment_file.exists());
     drop(node);
 }
 
@@ -213,14 +213,17 @@ fn a_start_that_cannot_succeed_is_not_counted() {
     );
 
     let monitor_listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = monitor_listener.local_addr().unwrap();
-    let monitored_config = format!("monitor = \"{address}\"\n{valid_config}");
-    assert_start_rejected(&monitored_config, &format!("cannot listen at {address}"));
-    let listen = valid_config.split("listen = \"").nth(1).unwrap();
-    let (listen, _) = listen.split_once('"').unwrap();
-    let _blocking_socket = UdpSocket::bind(listen).unwrap();
-    assert_start_rejected(&valid_config, &format!("cannot listen at {listen}"));
-    for occupied_address in [listen, &address.to_string()] {
+    let monitor_address = monitor_listener.local_addr().unwrap();
+    let monitored_config = format!("monitor = \"{monitor_address}\"\n{valid_config}");
+    assert_start_rejected(
+        &monitored_config,
+        &format!("cannot listen at {monitor_address}"),
+    );
+    let listen_address = valid_config.split("listen = \"").nth(1).unwrap();
+    let (listen_address, _) = listen_address.split_once('"').unwrap();
+    let _blocking_socket = UdpSocket::bind(listen_address).unwrap();
+    assert_start_rejected(&valid_config, &format!("cannot listen at {listen_address}"));
+    for occupied_address in [listen_address, &monitor_address.to_string()] {
         assert_start_rejected(
             &monitored_config,
             &format!("cannot listen at {occupied_address}"),
@@ -259,13 +262,13 @@ fn certificates_are_renewed_in_place_and_their_directory_is_private() {
 fn all_certificates_are_renewed_even_if_stdout_is_closed() {
     let cluster = ClusterFiles::new();
     let read = |name: &str| fs::read(cluster.file("certs").join(name)).unwrap();
-    let names = ["client.pem", "node-1.pem", "node-3.pem", "operator.pem"];
-    let content_before = names.map(read);
+    let certificate_names = ["client.pem", "node-1.pem", "node-3.pem", "operator.pem"];
+    let content_before = certificate_names.map(read);
     let status = cluster
         .0
         .exit_code_with_closed_stdout(&["certs", "certs", "--renew"]);
     assert_eq!(status, Some(0));
-    for (name, content_before) in names.into_iter().zip(content_before) {
+    for (name, content_before) in certificate_names.into_iter().zip(content_before) {
         assert_ne!(read(name), content_before, "{name}");
     }
 }
@@ -332,8 +335,8 @@ fn a_cluster_is_created_by_the_usual_name_of_its_algorithm() {
 fn directory_of_a_running_node_is_not_replaced() {
     let cluster = ClusterFiles::new();
     cluster.expect_success(&["node", "--config", "1.toml", "--format"]);
-    let log = cluster.file("data-1/0000000000000001.wal");
-    let node = cluster.start("1.toml", || log.exists());
+    let segment_file = cluster.file("data-1/0000000000000001.wal");
+    let node = cluster.start("1.toml", || segment_file.exists());
     let output = cluster
         .0
         .run(&["node", "--config", "1.toml", "--rejoin", "certs"]);
@@ -453,18 +456,18 @@ fn a_start_with_another_clusters_files_changes_nothing_in_the_directory() {
     let node_args = ["node", "--config", "a/node-1.toml"];
     cluster.expect_success(&[&node_args[..], &["--format"]].concat());
     let file = cluster.file("a/data-1/founding");
-    let read = || fs::read_to_string(&file).unwrap_or_default();
-    let is_bootstrapped = || read().contains("protocol raft");
+    let read_bootstrap_file = || fs::read_to_string(&file).unwrap_or_default();
+    let is_bootstrapped = || read_bootstrap_file().contains("protocol raft");
     let node = cluster.start("a/node-1.toml", is_bootstrapped);
     drop(node);
 
-    let content_before = read();
+    let content_before = read_bootstrap_file();
     let other_config = fs::read_to_string(cluster.file("b/node-1.toml")).unwrap();
     let other_config = other_config.replace("\"data-1\"", "\"../a/data-1\"");
     fs::write(cluster.file("b/node-1.toml"), other_config).unwrap();
     let output = cluster.expect_rejection(&["node", "--config", "b/node-1.toml"]);
     assert!(output.contains("belongs to cluster"), "{output}");
-    assert_eq!(read(), content_before);
+    assert_eq!(read_bootstrap_file(), content_before);
 }
 
 /// Afterwards the node could neither start nor be readmitted.
@@ -486,14 +489,14 @@ fn a_rejoin_that_no_group_can_grant_leaves_the_directory_in_its_place() {
 fn assert_rejoin_keeps_directory(
     cluster: &ClusterFiles,
     config: &str,
-    operator: &str,
+    operator_dir: &str,
     reason: &str,
 ) {
     let node_args = ["node", "--config", config];
     cluster.expect_success(&[&node_args[..], &["--format"]].concat());
     let data_dir = cluster.file(config).with_file_name("data-1");
     let identity_before = fs::read(data_dir.join("identity")).unwrap();
-    let output = cluster.expect_rejection(&[&node_args[..], &["--rejoin", operator]].concat());
+    let output = cluster.expect_rejection(&[&node_args[..], &["--rejoin", operator_dir]].concat());
     assert!(output.contains(reason), "{output}");
     assert_eq!(
         fs::read(data_dir.join("identity")).unwrap(),
@@ -512,10 +515,10 @@ fn no_error_advises_a_group_with_fixed_members_to_readmit_a_node() {
     let format_args = [&node_args[..], &["--format"]].concat();
     let check_args = [&node_args[..], &["--check"]].concat();
     cluster.expect_success(&format_args);
-    let identity = cluster.file("data-1/identity");
-    let mut bytes = fs::read(&identity).unwrap();
+    let identity_file = cluster.file("data-1/identity");
+    let mut bytes = fs::read(&identity_file).unwrap();
     bytes.iter_mut().for_each(|byte| *byte ^= 1);
-    fs::write(&identity, bytes).unwrap();
+    fs::write(&identity_file, bytes).unwrap();
     for command in [&node_args[..], &check_args, &format_args] {
         let output = cluster.expect_rejection(command);
         assert!(output.contains("is damaged at byte"), "{output}");
@@ -539,7 +542,7 @@ fn a_damaged_founding_file_is_replaced_by_that_of_another_initial_member() {
     let address_list: Vec<_> = free_addresses(3).iter().map(ToString::to_string).collect();
     let bootstrap_args = ["found", "new", "--algorithm", "twophase", "--at"];
     cluster.expect_success(&[&bootstrap_args[..], &[&address_list.join(",")]].concat());
-    let bootstrap_file = |node_args| cluster.file(&format!("new/data-{node_args}/founding"));
+    let bootstrap_file = |node| cluster.file(&format!("new/data-{node}/founding"));
     let damaged_file = bootstrap_file(2);
     let mut bytes = fs::read(&damaged_file).unwrap();
     bytes[20] ^= 1;

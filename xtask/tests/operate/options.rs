@@ -35,13 +35,13 @@ async fn three_phase_commit_is_created_in_quorum_mode_and_an_older_file_warns() 
 #[test]
 fn options_reach_a_new_member_and_mistakes_are_rejected() {
     let directory = TestDir::new("options-mistakes");
-    let line = "options = { alpha = 16, parallel_write = false }";
-    let mut cluster = Cluster::bootstrap_with(&directory, "multipaxos", line);
+    let options_line = "options = { alpha = 16, parallel_write = false }";
+    let mut cluster = Cluster::bootstrap_with(&directory, "multipaxos", options_line);
     // A node with another `alpha` would never be promoted.
     cluster.add_node(&directory, 4);
     cluster.stop_node(4);
     let text = fs::read_to_string(cluster.config_path(4)).unwrap();
-    for (mistake, expected) in [
+    for (mistake, expected_error) in [
         ("alpah = 16", "did you mean alpha?"),
         ("alpha = \"many\"", "alpha is a number"),
         ("alpha = 32", "was written with `alpha` = 16"),
@@ -52,7 +52,7 @@ fn options_reach_a_new_member_and_mistakes_are_rejected() {
         let command = ["node", "--config", "old/node-4.toml", "--check"];
         for arguments in [&command[..], &command[..3]] {
             let output = directory.expect_exit(2, arguments);
-            assert!(output.contains(expected), "{output}");
+            assert!(output.contains(expected_error), "{output}");
         }
     }
 }

@@ -12,8 +12,8 @@ use std::time::Duration;
 #[tokio::test(flavor = "multi_thread")]
 async fn server_rejects_the_cluster_and_backup_of_another_application() {
     let (directory, addresses) = (TestDir::new("other-application"), free_addresses(3));
-    let run = |status, line: &str| {
-        let arguments: Vec<_> = line.split(' ').collect();
+    let run = |status, command_line: &str| {
+        let arguments: Vec<_> = command_line.split(' ').collect();
         tokio::task::block_in_place(|| directory.expect_exit(status, &arguments))
     };
     let start_and_count = async |name, expected_count| {
@@ -32,8 +32,8 @@ async fn server_rejects_the_cluster_and_backup_of_another_application() {
         assert_eq!(session.call("count").await.unwrap(), expected_count);
         nodes
     };
-    let assert_rejected = |line| {
-        let output = run(2, line);
+    let assert_rejected = |command_line| {
+        let output = run(2, command_line);
         assert!(output.contains("the application \"custom\""), "{output}");
     };
     run(0, &format!("init old --at {}", join_addresses(&addresses)));
@@ -67,10 +67,10 @@ fn a_node_that_joins_elsewhere_is_issued_a_certificate_once() {
     directory.expect_exit(0, &["certs", "cluster"]);
     directory.expect_exit(0, &add_node_args);
     let cluster = ClusterDir::open(&directory.0.join("cluster"), &[]).unwrap();
-    let name = |node| cluster.identity(Role::Node(NodeId(node))).unwrap().name();
+    let certificate_info = |node| cluster.identity(Role::Node(NodeId(node))).unwrap().name();
     assert_eq!(
-        (name(4).cluster, name(4).role),
-        (name(1).cluster, Role::Node(NodeId(4)))
+        (certificate_info(4).cluster, certificate_info(4).role),
+        (certificate_info(1).cluster, Role::Node(NodeId(4)))
     );
     let output = directory.expect_exit(2, &add_node_args);
     assert!(output.contains("node-4.pem already exists"), "{output}");

@@ -45,13 +45,13 @@ fn rejoin(cluster: &mut Cluster, node: u16) {
 fn rejoin_from_a_snapshot_with_one_voter(
     directory: &TestDir,
     algorithm: &str,
-    padding_keys: u32,
+    padding_key_count: u32,
 ) -> Cluster {
     let mut cluster = bootstrap(directory, 1, &["--algorithm", algorithm]);
     run_until_success(directory, 1, &["kv", "key", "old"]);
     run_until_success(directory, 1, &["backup", "backup"]);
     let value = "x".repeat(120_000);
-    for key in 0..padding_keys {
+    for key in 0..padding_key_count {
         run_until_success(directory, 1, &["kv", &key.to_string(), &value]);
     }
     cluster.add_node(directory, 2);

@@ -140,19 +140,19 @@ async fn two_disks_are_destroyed_under_load(algorithm: &str) {
         recovered_counts.push(verify_keys_with_prefix(&client, prefix, 1).await);
     }
     let total = |counts: &[u64]| counts.iter().sum::<u64>();
-    let (recovered_keys, acknowledged_count) =
+    let (recovered_count, acknowledged_count) =
         (total(&recovered_counts), total(&acknowledged_counts));
     assert!(
-        recovered_keys <= last_recovered_index && recovered_keys < acknowledged_count,
-        "{recovered_keys} of {acknowledged_count}: {output}"
+        recovered_count <= last_recovered_index && recovered_count < acknowledged_count,
+        "{recovered_count} of {acknowledged_count}: {output}"
     );
     let load = Load::start(new_cluster.client("client"));
     load.wait_for_writes(20).await;
     load.finish().await;
     println!(
         "{algorithm}: served again {time_to_serve:.1?} after the loss, by 2 commands and 3 starts; of {acknowledged_count} \
-         acknowledged writes {recovered_keys} are there, {} lost; said: every entry after {last_recovered_index}",
-        acknowledged_count - recovered_keys
+         acknowledged writes {recovered_count} are there, {} lost; said: every entry after {last_recovered_index}",
+        acknowledged_count - recovered_count
     );
 }
 
@@ -212,10 +212,10 @@ pub(crate) fn flip_bit(file: &Path, offset: u64) {
     file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
 }
 
-/// Corrupts one record of a node's log. `choose` picks it, given the number of records.
-pub(crate) fn damage_log(data_dir: &Path, choose: impl FnOnce(usize) -> usize) {
+/// Corrupts one record of a node's log. `choose_record_index` picks it, given the number of records.
+pub(crate) fn damage_log(data_dir: &Path, choose_record_index: impl FnOnce(usize) -> usize) {
     let records = wal::places(data_dir).unwrap();
-    let record = &records[choose(records.len())];
+    let record = &records[choose_record_index(records.len())];
     flip_bit(&record.file, record.offset);
 }
 
@@ -286,10 +286,10 @@ async fn a_damaged_log_without_a_snapshot_counts_up_to_the_damage() {
     let output = directory.expect_exit(0, &[&recover_args[..], &["--accept-loss"]].concat());
     assert!(output.contains("up to the damage in its log"), "{output}");
     let new_cluster = Cluster::start(directory.0.join("new"), addresses);
-    let recovered_keys = verify_keys(&new_cluster.client("client"), 1).await;
+    let recovered_count = verify_keys(&new_cluster.client("client"), 1).await;
     assert!(
-        recovered_keys < write_count,
-        "{recovered_keys} of {write_count}: {output}"
+        recovered_count < write_count,
+        "{recovered_count} of {write_count}: {output}"
     );
 }
 
@@ -303,12 +303,15 @@ fn a_check_reports_the_missing_snapshot_that_the_log_starts_from() {
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, format!("snapshot_bytes = 100\n{text}")).unwrap();
     let mut cluster = Cluster::start(directory.0.join("old"), addresses);
-    let snapshots = cluster.dir.join("data-1/snapshots");
+    let snapshot_dir = cluster.dir.join("data-1/snapshots");
     let snapshot_files = || -> Vec<_> {
-        let files = fs::read_dir(&snapshots).into_iter().flatten();
+        let files = fs::read_dir(&snapshot_dir).into_iter().flatten();
         let files = files.map(|file| file.unwrap().path());
         files
-            .filter(|file| file.extension().is_some_and(|kind| kind == "snapshot"))
+            .filter(|file| {
+                file.extension()
+                    .is_some_and(|extension| extension == "snapshot")
+            })
             .collect()
     };
     let write = || directory.expect_exit(0, &["kv", "key", "value", "--config", "old/node-1.toml"]);

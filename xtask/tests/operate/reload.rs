@@ -11,22 +11,22 @@ use std::{fs, path::Path, time::Duration};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Gives every node a certificate of `authority`.
-fn issue_node_certificates(certs: &Path, authority: &ClusterCa) {
+fn issue_node_certificates(certs_dir: &Path, authority: &ClusterCa) {
     for node in (1..=3).map(NodeId) {
-        let file = |extension| certs.join(format!("node-{node}.{extension}"));
+        let file = |extension| certs_dir.join(format!("node-{node}.{extension}"));
         let identity = authority.issue(Role::Node(node)).unwrap();
         identity.save(&file("pem"), &file("key")).unwrap();
     }
 }
 
-fn write_ca_bundle(certs: &Path, authorities: &[&ClusterCa]) {
-    let pem = |authority: &&ClusterCa| {
+fn write_ca_bundle(certs_dir: &Path, authorities: &[&ClusterCa]) {
+    let pem_of = |authority: &&ClusterCa| {
         let directory = tempfile::tempdir().unwrap();
         authority.save(directory.path()).unwrap();
         fs::read_to_string(directory.path().join("ca.pem")).unwrap()
     };
-    let bundle: String = authorities.iter().map(pem).collect();
-    fs::write(certs.join("ca.pem"), bundle).unwrap();
+    let bundle: String = authorities.iter().map(pem_of).collect();
+    fs::write(certs_dir.join("ca.pem"), bundle).unwrap();
 }
 
 fn client(cluster: &Cluster, identity: &Identity) -> Client {
@@ -63,10 +63,10 @@ async fn wait_for_handshake_result(cluster: &Cluster, should_accept: bool, ident
 async fn nw_08_sighup_exchanges_the_authority_of_real_nodes_under_load() {
     let [old_ca, new_ca] = [ClusterId(0x5ec); 2].map(|id| ClusterCa::generate(id).unwrap());
     let (directory, addresses) = (TestDir::new("reload"), free_addresses(3));
-    let certs = directory.0.join("certs");
-    fs::create_dir(&certs).unwrap();
-    write_ca_bundle(&certs, &[&old_ca, &new_ca]);
-    issue_node_certificates(&certs, &old_ca);
+    let certs_dir = directory.0.join("certs");
+    fs::create_dir(&certs_dir).unwrap();
+    write_ca_bundle(&certs_dir, &[&old_ca, &new_ca]);
+    issue_node_certificates(&certs_dir, &old_ca);
     for node in 1..=3 {
         let file = format!("node-{node}.toml");
         fs::write(directory.0.join(&file), node_config(node, &addresses)).unwrap();
@@ -79,7 +79,7 @@ async fn nw_08_sighup_exchanges_the_authority_of_real_nodes_under_load() {
     wait_for_handshake_result(&cluster, true, &old_identity).await;
     old_load.wait_for_writes(20).await;
 
-    issue_node_certificates(&certs, &new_ca);
+    issue_node_certificates(&certs_dir, &new_ca);
     cluster.send_sighup();
     // This client rejects every certificate of the old authority.
     let new_identity = new_ca.issue(Role::Client).unwrap();
@@ -88,7 +88,7 @@ async fn nw_08_sighup_exchanges_the_authority_of_real_nodes_under_load() {
 
     // The clients change next, then the old authority is removed.
     assert!(old_load.finish().await > 0);
-    write_ca_bundle(&certs, &[&new_ca]);
+    write_ca_bundle(&certs_dir, &[&new_ca]);
     cluster.send_sighup();
     wait_for_handshake_result(&cluster, false, &old_identity).await;
     wait_for_handshake_result(&cluster, true, &new_identity).await;

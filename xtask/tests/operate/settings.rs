@@ -11,8 +11,8 @@ async fn change_settings_under_load(algorithm: &str, option: &str, divisor: u64)
     let load = Load::start(cluster.client("client"));
     load.wait_for_writes(100).await;
     let has_timeout_ms = |ms: u64| {
-        let expected = ms * 1_000 / divisor;
-        move |status: &serde_json::Value| status["timeouts_us"][option] == expected
+        let expected_us = ms * 1_000 / divisor;
+        move |status: &serde_json::Value| status["timeouts_us"][option] == expected_us
     };
     wait_for_all_nodes(&cluster, "has the default", has_timeout_ms(150)).await;
 
@@ -138,8 +138,8 @@ async fn config_from_before_a_rejoin_is_reported_with_its_missing_lines() {
         };
         wait_for_all_nodes(&cluster, "knows a leader", has_leader).await;
         // A directory of release 0.1.2 does not.
-        for group in ["", "groups/1", "groups/2"] {
-            let _ = fs::remove_file(cluster.dir.join("data-3").join(group).join("joined"));
+        for group_dir in ["", "groups/1", "groups/2"] {
+            let _ = fs::remove_file(cluster.dir.join("data-3").join(group_dir).join("joined"));
         }
 
         fs::write(&file, format!("commit_delay = \"1ms\"\n{old_config}")).unwrap();

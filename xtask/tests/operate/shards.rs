@@ -118,10 +118,10 @@ async fn backup_under_load_is_consistent_and_restores_to_another_shard_count() {
     let mut old_cluster = Cluster::bootstrap_with(&directory, "twophase", "shards = 4");
     let mut session = old_cluster.client("client").session(TIMEOUT).await.unwrap();
     let filler_keys: Vec<Bytes> = (0..200).map(|key| format!("key {key}").into()).collect();
-    let value = |key: &Bytes| Bytes::from(key.repeat(200));
+    let value_for = |key: &Bytes| Bytes::from(key.repeat(200));
     let puts = filler_keys.iter().map(|key| Step::Put {
         key: key.clone(),
-        value: value(key),
+        value: value_for(key),
     });
     let steps = puts.chain([Step::Delete { key: "gone".into() }]).collect();
     for operation in [Operation::Transact { steps }, payment()] {
@@ -188,7 +188,7 @@ async fn backup_under_load_is_consistent_and_restores_to_another_shard_count() {
     assert!(
         values
             .map(|item| item.value)
-            .eq(filler_keys.iter().map(|key| Some(value(key))))
+            .eq(filler_keys.iter().map(|key| Some(value_for(key))))
     );
     let deleted_item = &read(&client, vec!["gone".into()]).await[0];
     assert!(

@@ -52,8 +52,9 @@ fn sigterm_ends_a_starting_command_that_is_the_first_process_of_a_container() {
         .is_ok_and(|exit_status| exit_status.success())
     {
         // Bypass the output capture, so that the gate sees the line.
-        let line = "test pid-namespace is skipped: this user cannot create a PID namespace\n";
-        return std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).unwrap();
+        let skip_message =
+            "test pid-namespace is skipped: this user cannot create a PID namespace\n";
+        return std::io::Write::write_all(&mut std::io::stderr(), skip_message.as_bytes()).unwrap();
     }
     let directory = TestDir::new("first-process");
     for command in ["node", "inspect"] {

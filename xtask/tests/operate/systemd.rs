@@ -37,11 +37,11 @@ fn the_manual_copies_all_nodes_and_overwrites_no_data() {
         directory.expect_exit(0, &["node", "--check", "--config", &file]);
     }
 
-    let identity = || fs::read(home.join("data-1/identity")).unwrap();
-    let original_identity = identity();
+    let read_identity = || fs::read(home.join("data-1/identity")).unwrap();
+    let original_identity = read_identity();
     fs::remove_dir_all(directory.0.join("cluster")).unwrap();
     assert_eq!(bootstrap_and_copy(), "", "the old nodes are started");
-    assert_eq!(identity(), original_identity);
+    assert_eq!(read_identity(), original_identity);
 }
 
 /// After a power cut at a whole site the network may come back an hour later than the machines.
@@ -50,10 +50,10 @@ fn unit_restarts_failed_nodes_without_a_limit() {
     let unit = Path::new(env!("CARGO_MANIFEST_DIR"));
     let unit = unit.join("../docs/operating/consensus-node@.service");
     let unit = fs::read_to_string(unit).unwrap();
-    let value = |key: &str| {
+    let unit_setting = |key: &str| {
         let mut lines = unit.lines();
         lines.find_map(|line| line.strip_prefix(key)?.strip_prefix('='))
     };
-    assert_eq!(value("Restart"), Some("on-failure"));
-    assert_eq!(value("StartLimitIntervalSec"), Some("0"));
+    assert_eq!(unit_setting("Restart"), Some("on-failure"));
+    assert_eq!(unit_setting("StartLimitIntervalSec"), Some("0"));
 }

@@ -177,10 +177,11 @@ async fn an_operator_lists_and_settles_transactions_in_doubt() {
         message
     };
 
-    let transactions = dir.client().unwrap().transactions(COORDINATOR);
-    let transactions = transactions.with_timeout(TIMEOUT);
-    let work = [(FAST_PARTICIPANT, "rent"), (SLOW_PARTICIPANT, "rent")];
-    let commit_task = tokio::spawn(async move { transactions.commit(work).await });
+    let transaction_client = dir.client().unwrap().transactions(COORDINATOR);
+    let transaction_client = transaction_client.with_timeout(TIMEOUT);
+    let work_by_participant = [(FAST_PARTICIPANT, "rent"), (SLOW_PARTICIPANT, "rent")];
+    let commit_task =
+        tokio::spawn(async move { transaction_client.commit(work_by_participant).await });
     let (row, status) = wait_until_listed("node 1 or node 3");
     let mut row = row.split_whitespace();
     let (node, transaction) = (row.next().unwrap(), row.next().unwrap());
@@ -277,10 +278,10 @@ async fn an_operator_lists_and_settles_the_transfers_of_the_server() {
     });
     let row = wait_until_listed("node 1 or node 3");
     let transaction = row.split_whitespace().nth(1).unwrap();
-    let settle = |outcome: &str, expected: &str| {
+    let settle = |outcome: &str, expected_output: &str| {
         let settlement = format!("{transaction}={outcome}");
         let output = run(&["--settle", &settlement, "--node", "2", "--coordinator-lost"]);
-        assert!(output.contains(expected), "{output}");
+        assert!(output.contains(expected_output), "{output}");
     };
     settle("abort", "node 2 aborts");
     wait_until_listed("no transaction is in doubt");

@@ -115,16 +115,19 @@ fn prepare_old_cluster(
     };
     run(&["certs", "old"]);
     let addresses = free_addresses(3);
-    let mut peers = String::new();
+    let mut peer_sections = String::new();
     for (node, address) in (1..).zip(&addresses) {
-        let _ = write!(peers, "[[peer]]\nnode = {node}\naddress = \"{address}\"\n");
+        let _ = write!(
+            peer_sections,
+            "[[peer]]\nnode = {node}\naddress = \"{address}\"\n"
+        );
     }
     for (node, address) in (1..).zip(&addresses) {
         // Small snapshots, so that both releases take and send some.
         let text = format!(
             "{config_line}\nalgorithm = \"{algorithm}\"\nnode = {node}\nlisten = \"{address}\"\ndata = \"data-{node}\"\n\
              snapshot_bytes = 4000\n[identity]\ncertificate = \"node-{node}.pem\"\nkey = \"node-{node}.key\"\n\
-             authority = \"ca.pem\"\n{peers}"
+             authority = \"ca.pem\"\n{peer_sections}"
         );
         fs::write(dir.join(format!("node-{node}.toml")), text).unwrap();
         run(&[
@@ -238,8 +241,8 @@ async fn nodes_of_paxos_are_upgraded_one_at_a_time_and_no_request_fails() {
         load.wait_for_writes(50).await;
         cluster.start_node(node, crate::program().as_ref());
         let is_connected = |status: &serde_json::Value| {
-            let others = status["connected"].as_array();
-            others.is_some_and(|others| others.len() == 2)
+            let connected_peers = status["connected"].as_array();
+            connected_peers.is_some_and(|connected_peers| connected_peers.len() == 2)
         };
         wait_for_all_nodes(&cluster, "connects to both others", is_connected).await;
         load.wait_for_writes(100).await;
@@ -274,21 +277,24 @@ impl HistoryRecorder {
                 _ => kv::Operation::Put { key, value },
             };
             let body = kv::encode(&operation);
-            let pending = self
-                .history
-                .lock()
-                .unwrap()
-                .invoke(id.into(), now(), operation);
+            let pending_operation =
+                self.history
+                    .lock()
+                    .unwrap()
+                    .invoke(id.into(), now(), operation);
             match client
                 .call(ClientId(id.into()), Sequence(sequence), body, TIMEOUT)
                 .await
             {
                 Ok(Answer::Done(result)) => {
                     let outcome = kv::Outcome::decode(result).unwrap();
-                    self.history.lock().unwrap().answer(pending, now(), outcome);
+                    self.history
+                        .lock()
+                        .unwrap()
+                        .answer(pending_operation, now(), outcome);
                     self.completed_counts[usize::from(id) - 1].fetch_add(1, SeqCst);
                 }
-                Ok(Answer::Refused(_)) => self.history.lock().unwrap().refuse(pending),
+                Ok(Answer::Refused(_)) => self.history.lock().unwrap().refuse(pending_operation),
                 Ok(Answer::Unknown) | Err(_) => {}
             }
         }
@@ -340,10 +346,10 @@ async fn sticky_paxos_takes_effect_with_the_last_upgraded_node_and_stays_lineari
         cluster.stop_node(node);
         assert!(!has_round_0(node), "node {node}");
         let config = fs::read_to_string(cluster.config_path(node)).unwrap();
-        let option = "options = { sticky = \"on\" }\n";
+        let option_line = "options = { sticky = \"on\" }\n";
         fs::write(
             cluster.config_path(node),
-            [option, config.trim_start_matches(option)].concat(),
+            [option_line, config.trim_start_matches(option_line)].concat(),
         )
         .unwrap();
         recorder.wait_for_progress().await;
@@ -370,7 +376,7 @@ async fn sticky_paxos_takes_effect_with_the_last_upgraded_node_and_stays_lineari
 const UPGRADE_ORDER: [u16; 3] = [2, 1, 3];
 
 async fn upgrade_groups_under_load(algorithm: &str) {
-    const GROUPS: u32 = 24;
+    const GROUP_COUNT: u32 = 24;
     let Some(old_binary) = released_binary_with_groups() else {
         return;
     };
@@ -379,9 +385,9 @@ async fn upgrade_groups_under_load(algorithm: &str) {
         &directory,
         old_binary,
         algorithm,
-        &format!("groups = {GROUPS}"),
+        &format!("groups = {GROUP_COUNT}"),
     );
-    let groups = || (1..=GROUPS).map(GroupId);
+    let groups = || (1..=GROUP_COUNT).map(GroupId);
     // A node rejects requests for a group that it has not started yet.
     for (node, group) in (1..=3).flat_map(|node| groups().map(move |group| (node, group))) {
         wait_for_catch_up_in(&cluster, node, group).await;
@@ -392,9 +398,9 @@ async fn upgrade_groups_under_load(algorithm: &str) {
     let loads: Vec<_> = busy_groups()
         .map(|group| Load::start(client.group(group)))
         .collect();
-    let await_writes = async |writes| {
+    let await_writes = async |write_count| {
         for load in &loads {
-            load.wait_for_writes(writes).await;
+            load.wait_for_writes(write_count).await;
         }
     };
     await_writes(50).await;
@@ -425,7 +431,7 @@ async fn upgrade_groups_under_load(algorithm: &str) {
         load.finish().await;
     }
     println!(
-        "{algorithm}, {GROUPS} groups: {total_writes} writes while every node was replaced, none failed"
+        "{algorithm}, {GROUP_COUNT} groups: {total_writes} writes while every node was replaced, none failed"
     );
 }
 

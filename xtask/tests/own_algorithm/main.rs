@@ -73,17 +73,17 @@ fn main() -> ExitCode {
 }
 
 /// Standard output of a command that succeeds, or standard error of one that fails.
-fn run_command(line: &str) -> Result<String, String> {
+fn run_command(command_line: &str) -> Result<String, String> {
     let program = env::current_exe().map_err(|error| error.to_string())?;
     let output = Command::new(program)
-        .args(line.split_whitespace())
+        .args(command_line.split_whitespace())
         .env_remove("RUST_LOG")
         .output()
         .map_err(|error| error.to_string())?;
-    let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
+    let decode_lossy = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     match output.status.success() {
-        true => Ok(text(output.stdout)),
-        false => Err(text(output.stderr)),
+        true => Ok(decode_lossy(output.stdout)),
+        false => Err(decode_lossy(output.stderr)),
     }
 }
 
@@ -99,8 +99,8 @@ fn cost_sheet_includes_the_algorithm() -> Result<(), Failed> {
 }
 
 fn simulator_checks_the_invariants() -> Result<(), Failed> {
-    let text = run_command("sim --algorithm primarybackup --seeds 30 --json")?;
-    let json: serde_json::Value = serde_json::from_str(&text)?;
+    let stdout = run_command("sim --algorithm primarybackup --seeds 30 --json")?;
+    let json: serde_json::Value = serde_json::from_str(&stdout)?;
     let run = &json["runs"][0];
     assert_eq!(run["violations"], serde_json::json!([]));
     assert!(run["checks"]["one_sequence"].as_u64() > Some(1_000));
@@ -122,12 +122,12 @@ fn simulator_checks_the_contract() -> Result<(), Failed> {
 fn algorithm_runs_on_real_nodes_and_is_reported() -> Result<(), Failed> {
     let temp_dir = tempfile::tempdir()?;
     let directory = temp_dir.path().join("report");
-    let line = format!(
+    let command_line = format!(
         "cluster --duration 1 --warmup 0.2 --clients 4 --check --seed 7 --json --out {}",
         directory.display()
     );
-    let text = run_command(&line)?;
-    let json: serde_json::Value = serde_json::from_str(&text)?;
+    let stdout = run_command(&command_line)?;
+    let json: serde_json::Value = serde_json::from_str(&stdout)?;
     let runs = json["runs"].as_array().ok_or("no runs")?;
     for (run, name) in runs.iter().zip(["primarybackup", "raft"]) {
         assert_eq!(run["algorithm"], name);
@@ -143,10 +143,10 @@ fn algorithm_runs_on_real_nodes_and_is_reported() -> Result<(), Failed> {
 fn acknowledged_writes_that_are_lost_fail_the_check() -> Result<(), Failed> {
     let temp_dir = tempfile::tempdir()?;
     let directory = temp_dir.path().join("report");
-    let line = "cluster --algorithm primarybackup --duration 1500ms --warmup 0 --clients 2 --keys 20 \
+    let command_line = "cluster --algorithm primarybackup --duration 1500ms --warmup 0 --clients 2 --keys 20 \
                 --fault kill:leader@1s+100ms --out";
     let output = Command::new(env::current_exe()?)
-        .args(line.split_whitespace())
+        .args(command_line.split_whitespace())
         .arg(&directory)
         .env_remove("RUST_LOG")
         .env(FORGET_LOG_VARIABLE, "1")
@@ -163,11 +163,11 @@ fn acknowledged_writes_that_are_lost_fail_the_check() -> Result<(), Failed> {
 
 fn study_includes_the_algorithm() -> Result<(), Failed> {
     let temp_dir = tempfile::tempdir()?;
-    let out = temp_dir.path().display();
-    let text = run_command(&format!(
-        "study latency --duration 1 --repeat 1 --timeout 20s --json --out {out}"
+    let out_dir = temp_dir.path().display();
+    let stdout = run_command(&format!(
+        "study latency --duration 1 --repeat 1 --timeout 20s --json --out {out_dir}"
     ))?;
-    let json: serde_json::Value = serde_json::from_str(&text)?;
+    let json: serde_json::Value = serde_json::from_str(&stdout)?;
     let answer = json["answers"]["latency"].as_str().ok_or("no answer")?;
     assert!(
         answer.contains("primarybackup") && answer.contains("raft"),

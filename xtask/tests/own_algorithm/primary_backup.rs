@@ -175,9 +175,9 @@ impl PrimaryBackup {
     }
 
     fn on_append(&mut self, run: &Run, effects: &mut Effects<Self>) {
-        let next = self.log.last().next();
-        if run.first() <= next
-            && let Some(new_entries) = run.cut(next..run.last().next())
+        let next_index = self.log.last().next();
+        if run.first() <= next_index
+            && let Some(new_entries) = run.cut(next_index..run.last().next())
         {
             self.append(new_entries, effects);
         }
@@ -340,7 +340,7 @@ impl Algorithm for PrimaryBackup {
     }
 
     fn view(&self) -> Option<LogView> {
-        let peer = |(node, backup): (&NodeId, &BackupProgress)| PeerView {
+        let peer_view = |(node, backup): (&NodeId, &BackupProgress)| PeerView {
             node: *node,
             matched: backup.matched,
             next: backup.last_sent.next(),
@@ -357,7 +357,7 @@ impl Algorithm for PrimaryBackup {
             commit: self.commit,
             base: self.log.base(),
             bytes: self.log.bytes(),
-            peers: self.backups.iter().map(peer).collect(),
+            peers: self.backups.iter().map(peer_view).collect(),
         })
     }
 }
@@ -376,8 +376,8 @@ impl OneSequence {
         self.check_counts[0] += 1;
         let mut index = run.first();
         for payload in run.iter() {
-            let existing = self.entries.entry(index).or_insert_with(|| payload.into());
-            if existing != payload {
+            let first_payload = self.entries.entry(index).or_insert_with(|| payload.into());
+            if first_payload != payload {
                 return Err(Violation {
                     property: Self::PROPERTIES[0],
                     detail: format!("node {node} has another entry {index}"),

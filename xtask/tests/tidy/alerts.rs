@@ -98,19 +98,21 @@ fn every_alert_reads_known_metrics_and_has_instructions() {
     let (metrics, _) = metrics.split_once("\n## ").expect("another one");
     for rest in alerts.split("consensus_").skip(1) {
         let end = rest.find(|character: char| !character.is_ascii_lowercase() && character != '_');
-        let name = &rest[..end.unwrap_or(rest.len())];
-        let name_patterns = [format!("`{name}`"), format!("`{name}{{")];
+        let metric_name = &rest[..end.unwrap_or(rest.len())];
+        let name_patterns = [format!("`{metric_name}`"), format!("`{metric_name}{{")];
         assert!(
-            name_patterns.iter().any(|name| metrics.contains(name)),
-            "{name}"
+            name_patterns
+                .iter()
+                .any(|pattern| metrics.contains(pattern)),
+            "{metric_name}"
         );
     }
-    let names = alerts
+    let alert_names = alerts
         .lines()
         .filter_map(|line| line.trim().strip_prefix("- alert: "));
-    let names: Vec<_> = names.collect();
-    assert!(names.len() > 10, "{names:?}");
-    for name in names {
+    let alert_names: Vec<_> = alert_names.collect();
+    assert!(alert_names.len() > 10, "{alert_names:?}");
+    for name in alert_names {
         assert!(manual.contains(&format!("`{name}`")), "{name}");
     }
 }

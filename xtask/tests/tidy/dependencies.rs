@@ -62,8 +62,9 @@ fn manifest(member: &str) -> toml::Table {
 
 /// The names of the workspace's packages, in the order of [`members`].
 fn packages() -> Vec<String> {
-    let name = |member: &String| Some(manifest(member)["package"]["name"].as_str()?.to_owned());
-    let names: Option<_> = members().iter().map(name).collect();
+    let package_name_of =
+        |member: &String| Some(manifest(member)["package"]["name"].as_str()?.to_owned());
+    let names: Option<_> = members().iter().map(package_name_of).collect();
     names.expect("every package has a name")
 }
 
@@ -221,8 +222,8 @@ fn measured_nodes_call_no_unoptimised_code() {
     ];
     for (name, table) in profile["package"].as_table().expect("a table") {
         let is_hot = dependencies.contains(name) || hot_packages.contains(&name.as_str());
-        let level = table["opt-level"].as_integer();
-        let is_allowed = matches!(level, Some(2 | 3)) || (level == Some(0) && !is_hot);
+        let opt_level = table["opt-level"].as_integer();
+        let is_allowed = matches!(opt_level, Some(2 | 3)) || (opt_level == Some(0) && !is_hot);
         assert!(is_allowed, "{name}");
     }
 }

@@ -67,15 +67,15 @@ fn every_early_call_spells_its_reason() {
     for protocol in protocols() {
         let files = rust_files(&root().join(protocol).join("src"));
         let read = |file| fs::read_to_string(file).expect("it was found");
-        let names: Vec<_> = files
+        let reason_names: Vec<_> = files
             .iter()
             .flat_map(|file| reason_variables(&read(file)))
             .collect();
         for file in &files {
-            let lines = lines_without_reason(&read(file), &names);
+            let line_numbers = lines_without_reason(&read(file), &reason_names);
             assert!(
-                lines.is_empty(),
-                "{}: early calls in lines {lines:?} give no reason",
+                line_numbers.is_empty(),
+                "{}: early calls in lines {line_numbers:?} give no reason",
                 file.display()
             );
         }

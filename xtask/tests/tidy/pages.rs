@@ -96,9 +96,9 @@ fn every_page_that_a_file_names_exists() {
 
 #[test]
 fn every_page_with_rust_samples_is_a_doc_test() {
-    let lists = ["net-quic/src/manual.rs", "twophase/src/database/manual.rs"];
-    let included_pages = lists
-        .map(|list| fs::read_to_string(root().join(list)).expect(list))
+    let include_files = ["net-quic/src/manual.rs", "twophase/src/database/manual.rs"];
+    let included_pages = include_files
+        .map(|include_file| fs::read_to_string(root().join(include_file)).expect(include_file))
         .concat();
     let mut sample_page_count = 0;
     for page in pages() {
@@ -144,11 +144,11 @@ fn every_package_has_a_readme_of_its_own_without_links_to_other_files() {
 /// in `[Lamport01 §2]`.
 fn citation_key(rest: &str) -> Option<&str> {
     let key = rest.split(|c: char| !c.is_ascii_alphanumeric()).next()?;
-    let names = key.trim_end_matches(|c: char| c.is_ascii_digit());
-    let is_name = names.len() > 1
-        && names.starts_with(|c: char| c.is_ascii_uppercase())
-        && names.chars().all(|c| c.is_ascii_alphabetic());
-    (is_name && key.len() == names.len() + 2).then_some(key)
+    let author_names = key.trim_end_matches(|c: char| c.is_ascii_digit());
+    let is_name = author_names.len() > 1
+        && author_names.starts_with(|c: char| c.is_ascii_uppercase())
+        && author_names.chars().all(|c| c.is_ascii_alphabetic());
+    (is_name && key.len() == author_names.len() + 2).then_some(key)
 }
 
 #[test]

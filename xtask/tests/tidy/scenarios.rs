@@ -62,33 +62,33 @@ fn every_case_is_explained_and_its_tests_exist() {
         .iter()
         .filter_map(|member| fs::read_to_string(root().join(member).join("tests/CASES.md")).ok())
         .collect();
-    let rows: BTreeMap<&str, Vec<&str>> = page.lines().filter_map(parse_row).collect();
-    let code: Vec<String> = all_rust_files()
+    let tests_by_case: BTreeMap<&str, Vec<&str>> = page.lines().filter_map(parse_row).collect();
+    let source_texts: Vec<String> = all_rust_files()
         .iter()
         .map(|file| fs::read_to_string(file).expect("it was found"))
         .collect();
-    let functions: BTreeSet<&str> = code
+    let functions: BTreeSet<&str> = source_texts
         .iter()
         .flat_map(|text| text.split("fn ").skip(1))
         .filter_map(|rest| rest.split(['(', '<']).next())
         .collect();
-    for (case, tests) in &rows {
+    for (case, tests) in &tests_by_case {
         for test in tests.iter().filter(|test| !test.contains('/')) {
             assert!(functions.contains(test), "{case}: there is no {test}");
         }
     }
-    let files: Vec<String> = scenario_files()
+    let scenario_names: Vec<String> = scenario_files()
         .iter()
         .filter_map(|file| file.file_name())
         .map(|name| name.to_string_lossy().into_owned())
         .collect();
-    let names = functions
+    let test_names = functions
         .into_iter()
-        .chain(files.iter().map(String::as_str));
-    let cases: BTreeSet<String> = names.filter_map(case_id).collect();
+        .chain(scenario_names.iter().map(String::as_str));
+    let cases: BTreeSet<String> = test_names.filter_map(case_id).collect();
     assert!(cases.len() > 100, "hardly any case was found: {cases:?}");
     for case in cases {
-        assert!(rows.contains_key(&*case), "{case} has no line");
+        assert!(tests_by_case.contains_key(&*case), "{case} has no line");
     }
 }
 

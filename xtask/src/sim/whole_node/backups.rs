@@ -36,20 +36,20 @@ pub(super) struct BackupCommand {
 }
 
 impl BackupCommand {
-    /// `nodes_down` members need not list their groups.
-    pub(super) fn draw(cluster: &Cluster, nodes_down: usize) -> Self {
-        let name = format!("backup-{}", cluster.world.elapsed().as_millis());
+    /// `down_node_count` members need not list their groups.
+    pub(super) fn draw(cluster: &Cluster, down_node_count: usize) -> Self {
+        let file_name = format!("backup-{}", cluster.world.elapsed().as_millis());
         let (members, mut options) = (cluster.members(), BackupOptions::default());
         options.bytes_per_second = cluster.pick(&[64 << 10, options.bytes_per_second]);
         // The cluster's directory lists the initial members forever.
         let initial_members = cluster.initial_members.iter();
-        options.nodes_down_max = nodes_down
+        options.nodes_down_max = down_node_count
             + initial_members
                 .filter(|node| !members.contains(node))
                 .count();
         let is_one_group = cluster.hosted_groups.is_none() || cluster.one_in(4);
         Self {
-            path: cluster.world.root().join(name),
+            path: cluster.world.root().join(file_name),
             options,
             group: is_one_group.then(|| cluster.pick(&cluster.groups())),
             has_shards: cluster.shards.is_some(),
@@ -59,15 +59,15 @@ impl BackupCommand {
     pub(super) async fn run(
         &self,
         operator: &Client,
-        progress: impl Fn(BackupProgress<'_>) + Send + Sync + 'static,
+        on_progress: impl Fn(BackupProgress<'_>) + Send + Sync + 'static,
     ) -> Result<BackupFile, BackupError> {
-        let progress = move |step: BackupProgress<'_>| {
+        let on_progress = move |step: BackupProgress<'_>| {
             if let BackupProgress::SourceFailed(..) | BackupProgress::CutLost = step {
                 tracing::warn!("backup: {step}");
             }
-            progress(step);
+            on_progress(step);
         };
-        let (path, options) = (&self.path, &self.options.clone().with_progress(progress));
+        let (path, options) = (&self.path, &self.options.clone().with_progress(on_progress));
         match self.group {
             _ if self.has_shards => {
                 let result = operator.backup_shards(path, options);

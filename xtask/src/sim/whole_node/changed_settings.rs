@@ -12,8 +12,8 @@ pub(super) fn change_permanent_setting<A: Runnable>(
     let original_settings = cluster_settings::<A>(&settings.protocol);
     // A quorum of all members is valid beside any other quorum.
     let member_count = settings.members.len().to_string();
-    let name = cluster.pick(&["phase1", "phase2", "alpha"]);
-    options::apply::<A>(&mut settings.protocol, [(name, member_count)]).ok()?;
+    let setting_name = cluster.pick(&["phase1", "phase2", "alpha"]);
+    options::apply::<A>(&mut settings.protocol, [(setting_name, member_count)]).ok()?;
     let data_dir = cluster.dir.data(settings.node);
     let log = wal::inspect(&data_dir).ok()?;
     // The last records before a crash may be lost, and a restored log has had no start.
@@ -24,8 +24,8 @@ pub(super) fn change_permanent_setting<A: Runnable>(
     // A restore stores only the application.
     let stored_settings = std::fs::read(data_dir.join("settings")).ok()?;
     let has_started = stored_settings
-        .windows(name.len())
-        .any(|bytes| bytes == name.as_bytes());
+        .windows(setting_name.len())
+        .any(|bytes| bytes == setting_name.as_bytes());
     let is_mistake = cluster.hosted_groups.is_none()
         && has_records
         && has_started

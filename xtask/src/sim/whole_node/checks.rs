@@ -28,21 +28,22 @@ pub(super) async fn check_convergence(cluster: &Cluster) -> Result<(), Violation
     let deadline = cluster.world.elapsed() + LIVENESS_TIMEOUT;
     for group in cluster.groups() {
         loop {
-            let mut views = Vec::new();
+            let mut node_views = Vec::new();
             for node in &members {
-                views.push(applied_and_voters(&operator.group(group), *node).await);
+                node_views.push(applied_and_voters(&operator.group(group), *node).await);
             }
-            let equals_first = |view| view == &views[0];
-            if views[0]
+            let equals_first = |view| view == &node_views[0];
+            if node_views[0]
                 .as_ref()
                 .is_ok_and(|(_, voters)| *voters == members)
-                && views.iter().all(equals_first)
+                && node_views.iter().all(equals_first)
             {
                 break;
             }
             if cluster.world.elapsed() >= deadline {
-                let detail =
-                    format!("group {group} of {members:?} reports (applied, voters) {views:?}");
+                let detail = format!(
+                    "group {group} of {members:?} reports (applied, voters) {node_views:?}"
+                );
                 return Err(violation("convergence", detail));
             }
             sleep(POLL_INTERVAL).await;
@@ -141,7 +142,7 @@ pub(super) async fn check_restore(
     let to_violation =
         |error: &(dyn std::error::Error + 'static)| violation("backup_restores", explain(error));
     let launcher = &cluster.launcher;
-    let (restored_cluster, groups) = match &backup.file {
+    let (restored_cluster, origins) = match &backup.file {
         BackupFile::Log(group, file) => {
             let file = &Backup::verify(file.file()).map_err(|error| to_violation(&error))?;
             let restored_cluster = cluster.start_successor(None, |dir, addresses| {
@@ -177,9 +178,9 @@ pub(super) async fn check_restore(
                         )
                         .map_err(|error| to_violation(&error))
                 })?;
-            let groups = file.groups().iter();
-            let groups = groups.map(|(group, file)| (*group, Some(file.manifest().index.0)));
-            (restored_cluster, groups.collect())
+            let origins = file.groups().iter();
+            let origins = origins.map(|(group, file)| (*group, Some(file.manifest().index.0)));
+            (restored_cluster, origins.collect())
         }
         BackupFile::Shards(file) => {
             let empty_cluster = cluster.start_successor(None, |dir, addresses| {
@@ -197,7 +198,7 @@ pub(super) async fn check_restore(
     check_successor(
         &restored_cluster,
         history,
-        &groups,
+        &origins,
         &|| backup.interval,
         "backup_restores",
     )

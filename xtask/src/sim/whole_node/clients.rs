@@ -41,7 +41,7 @@ pub(super) struct History {
 impl History {
     pub(super) fn new(cluster: &Cluster) -> Self {
         let mut rng = Chance::new(cluster.random(0..=u64::MAX), 0);
-        let mut draw = |_| -> Box<dyn Workload> {
+        let mut draw_workload = |_| -> Box<dyn Workload> {
             match cluster.launcher.contract() {
                 _ if cluster.shards.is_some() => Box::new(ListAppend::default()),
                 Contract::AtomicCommit => Box::new(Transfers::draw(&cluster.members(), &mut rng)),
@@ -52,7 +52,7 @@ impl History {
             workloads: cluster
                 .groups()
                 .into_iter()
-                .map(|group| RefCell::new(draw(group)))
+                .map(|group| RefCell::new(draw_workload(group)))
                 .collect(),
             event_count: Cell::new(0),
         }
@@ -91,14 +91,14 @@ impl History {
     }
 }
 
-/// Sends about `operations` operations in `duration`.
+/// Sends about `operation_count` operations in `duration`.
 pub(super) async fn run(
     cluster: &Rc<Cluster>,
     history: &Rc<History>,
-    operations: u64,
+    operation_count: u64,
     duration: Duration,
 ) -> Result<(), Violation> {
-    let end = cluster.world.elapsed() + duration;
+    let end_time = cluster.world.elapsed() + duration;
     let client_count = cluster.random(2..=6);
     let (shared_client, mut tasks) = (cluster.client()?, Vec::new());
     for id in 0..client_count as u32 {
@@ -109,8 +109,12 @@ pub(super) async fn run(
         };
         if cluster.one_in(3) {
             for (node, address) in cluster.addresses() {
-                let name = format!("node-{}:{}", cluster.config(node).machine, address.port());
-                client.set_host(node, name.parse::<HostAddress>().map_err(setup_failed)?);
+                let host_and_port =
+                    format!("node-{}:{}", cluster.config(node).machine, address.port());
+                client.set_host(
+                    node,
+                    host_and_port.parse::<HostAddress>().map_err(setup_failed)?,
+                );
             }
         }
         let group = cluster.pick(&cluster.groups());
@@ -121,8 +125,8 @@ pub(super) async fn run(
             group,
             id,
         };
-        let think_ms = duration.as_millis() as u64 * client_count / operations.max(1);
-        tasks.push(spawn_local(simulated_client.run(think_ms, end)));
+        let think_ms = duration.as_millis() as u64 * client_count / operation_count.max(1);
+        tasks.push(spawn_local(simulated_client.run(think_ms, end_time)));
     }
     let join_clients = async {
         // A panic of a task has already ended the run.
@@ -131,7 +135,7 @@ pub(super) async fn run(
     };
     try_join(
         join_clients,
-        super::large_values::write(cluster, &shared_client, end),
+        super::large_values::write(cluster, &shared_client, end_time),
     )
     .await
     .map(drop)
@@ -146,8 +150,8 @@ struct SimulatedClient {
 }
 
 impl SimulatedClient {
-    /// Sends operations with a mean pause of `think_ms` milliseconds until `end`.
-    async fn run(self, think_ms: u64, end: Duration) {
+    /// Sends operations with a mean pause of `think_ms` milliseconds until `end_time`.
+    async fn run(self, think_ms: u64, end_time: Duration) {
         let (cluster, history) = (&self.cluster, &self.history);
         let mut rng = Chance::new(cluster.random(0..=u64::MAX), 0);
         let mut options = SessionOptions::new(Duration::from_millis(200 << rng.below(5)));
@@ -155,7 +159,7 @@ impl SimulatedClient {
             .pick(&[None, None, Some(Duration::from_millis(50))])
             .flatten();
         let mut current_session: Option<Session> = None;
-        while cluster.world.elapsed() < end {
+        while cluster.world.elapsed() < end_time {
             // Sometimes long enough for an idle group to quiesce.
             let pause_max_ms = if think_ms > BUSY_THINK_TIME_MS && rng.one_in(1, 100) {
                 3000

@@ -193,12 +193,12 @@ impl Cluster {
         }
     }
 
-    /// Starts a new cluster, whose directory `create` makes at the given path and addresses. Its
+    /// Starts a new cluster, whose directory `create_directory` makes at the given path and addresses. Its
     /// nodes are hosts if `hosted_groups` gives a number of groups.
     pub(super) fn start_successor(
         &self,
         hosted_groups: Option<u16>,
-        create: impl FnOnce(&Path, &[SocketAddr]) -> Result<ClusterDir, Violation>,
+        create_directory: impl FnOnce(&Path, &[SocketAddr]) -> Result<ClusterDir, Violation>,
     ) -> Result<Rc<Self>, Violation> {
         // The generation distinguishes its machines from those of other clusters.
         let generation = self.successor_count.get() + 1;
@@ -207,7 +207,7 @@ impl Cluster {
         let node_count = self.initial_members.len() as u16;
         let (path, addresses) = new_location(&self.world, generation, node_count);
         let (launcher, run_stats) = (Rc::clone(&self.launcher), Rc::clone(&self.run_stats));
-        let dir = create(&path, &addresses)?;
+        let dir = create_directory(&path, &addresses)?;
         let cluster = Self {
             hosted_groups,
             shards: self.shards,
@@ -374,7 +374,7 @@ fn machine_id(generation: u16, node: NodeId) -> NodeId {
 
 /// The directory and the addresses of a new cluster.
 fn new_location(world: &World, generation: u16, node_count: u16) -> (Box<Path>, Vec<SocketAddr>) {
-    let address = |node| world.address(machine_id(generation, NodeId(node)));
+    let address_of = |node| world.address(machine_id(generation, NodeId(node)));
     let path = world.root().join(format!("cluster-{generation}"));
-    (path.into(), (1..=node_count).map(address).collect())
+    (path.into(), (1..=node_count).map(address_of).collect())
 }

@@ -51,12 +51,12 @@ impl Cluster {
             Joins::Again(index) => format!("{{ again = {index} }}"),
             _ => "\"new\"".to_owned(),
         };
-        let leaders = Vec::from_iter(edit.preferred_leader.map(|leader| leader.0));
-        let identity = edit.identity.unwrap_or(&file_stem);
+        let preferred_leaders = Vec::from_iter(edit.preferred_leader.map(|leader| leader.0));
+        let identity_stem = edit.identity.unwrap_or(&file_stem);
         let mut text = format!(
             "{extra_settings}algorithm = \"{}\"\ngroups = {}\nnode = {node}\nlisten = \"{}\"\n\
-             data = \"data-{node}\"\njoins = {joins}\npreferred_leaders = {leaders:?}\n\
-             [identity]\ncertificate = \"{identity}.pem\"\nkey = \"{identity}.key\"\n\
+             data = \"data-{node}\"\njoins = {joins}\npreferred_leaders = {preferred_leaders:?}\n\
+             [identity]\ncertificate = \"{identity_stem}.pem\"\nkey = \"{identity_stem}.key\"\n\
              authority = \"ca.pem\"\n",
             self.launcher.name(),
             self.groups().len(),

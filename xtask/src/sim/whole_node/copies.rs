@@ -66,7 +66,7 @@ async fn start_old_copy(
         wal::inspect(&copy_dir),
         wal::inspect(&cluster.dir.data(node)),
     ) {
-        (Ok(old), Ok(current)) if is_older(&old, &current) => {}
+        (Ok(old_log), Ok(current_log)) if is_older(&old_log, &current_log) => {}
         _ => return Ok(()),
     }
     let restart = async |node| {
@@ -137,17 +137,19 @@ async fn expect_stop(
     fs::remove_dir_all(copy_dir).map_err(setup_failed)
 }
 
-/// Whether `old` is an intact copy of the same disk that lacks a start or a record.
-fn is_older(old: &Inspection, current: &Inspection) -> bool {
+/// Whether `old_log` is an intact copy of the same disk that lacks a start or a record.
+fn is_older(old_log: &Inspection, current_log: &Inspection) -> bool {
     let last_lsns = |log: &Inspection| -> BTreeMap<GroupId, Lsn> {
         let ranges = log.segments.iter().flat_map(|segment| &segment.records);
         ranges.map(|(group, range)| (*group, range.last)).collect()
     };
-    let current_lsns = last_lsns(current);
-    let lacks_record = last_lsns(old)
+    let current_lsns = last_lsns(current_log);
+    let lacks_record = last_lsns(old_log)
         .iter()
         .any(|(group, last_lsn)| current_lsns.get(group) > Some(last_lsn));
-    old.disk == current.disk && old.problem.is_none() && (old.boot < current.boot || lacks_record)
+    old_log.disk == current_log.disk
+        && old_log.problem.is_none()
+        && (old_log.boot < current_log.boot || lacks_record)
 }
 
 /// No virtual time passes meanwhile, so the copy is that of one instant.

@@ -47,22 +47,22 @@ pub(super) fn corrupt_file(cluster: &Cluster, data_dir: &Path) -> io::Result<()>
         || file
             .extension()
             .is_some_and(|extension| extension == "snapshot");
-    let note = |description| {
+    let note_damage = |description| {
         cluster
             .world
             .note(format_args!("{} is {description}", file.display()))
     };
     match cluster.random(0..=4) {
         0 if has_frames => {
-            note("deleted");
+            note_damage("deleted");
             fs::remove_file(file)
         }
         1 if has_frames => {
-            note("truncated");
+            note_damage("truncated");
             fs::write(file, &bytes[..offset])
         }
         2 if has_frames => {
-            note("partly zeroed");
+            note_damage("partly zeroed");
             let sector = bytes.chunks_mut(SECTOR_BYTES).nth(offset / SECTOR_BYTES);
             sector.unwrap_or_default().fill(0);
             fs::write(file, bytes)

@@ -113,17 +113,17 @@ impl Databases {
     }
 }
 
-/// Sends about `operations` transactions in `duration`.
+/// Sends about `transaction_count` transactions in `duration`.
 pub(super) async fn run_clients(
     cluster: &Cluster,
-    operations: u64,
+    transaction_count: u64,
     duration: Duration,
 ) -> Result<(), Violation> {
-    let (end, client) = (cluster.world.elapsed() + duration, cluster.client()?);
-    let pause_max_ms = 2 * duration.as_millis() as u64 * CLIENT_COUNT / operations.max(1);
+    let (end_time, client) = (cluster.world.elapsed() + duration, cluster.client()?);
+    let pause_max_ms = 2 * duration.as_millis() as u64 * CLIENT_COUNT / transaction_count.max(1);
     let run_client = async || {
         let mut coordinator = cluster.pick(&cluster.members());
-        while cluster.world.elapsed() < end {
+        while cluster.world.elapsed() < end_time {
             sleep(Duration::from_millis(
                 cluster.random(1..=pause_max_ms.max(1)),
             ))
@@ -158,10 +158,11 @@ async fn transact(
         reported_outcome,
     });
 
-    let transactions = client
+    let transaction_client = client
         .transactions(*coordinator)
         .with_timeout(TRANSACTION_TIMEOUT);
-    let (transaction, reported_outcome) = match transactions.commit(work_by_participant).await {
+    let (transaction, reported_outcome) = match transaction_client.commit(work_by_participant).await
+    {
         Ok(transaction) => (Some(transaction), Outcome::Commit),
         Err(TransactionError::Aborted { transaction, .. }) => (Some(transaction), Outcome::Abort),
         Err(error) if error.is_unknown() => {
@@ -181,7 +182,7 @@ async fn transact(
     };
     cluster.run_stats.borrow_mut().operations += 1;
     if cluster.one_in(4)
-        && let Ok(Some(queried_outcome)) = transactions.outcome(transaction).await
+        && let Ok(Some(queried_outcome)) = transaction_client.outcome(transaction).await
         && queried_outcome != reported_outcome
     {
         let detail = format!(
@@ -253,10 +254,10 @@ pub(super) async fn check(cluster: &Cluster) -> Result<(), Violation> {
 /// Describes a participant that still has open transactions, if there is one.
 async fn describe_open_transactions(cluster: &Cluster, operator: &Client) -> Option<String> {
     for node in cluster.members() {
-        let transactions = operator
+        let transaction_client = operator
             .transactions(node)
             .with_timeout(TRANSACTION_TIMEOUT);
-        let in_doubt = transactions.in_doubt(node).await;
+        let in_doubt = transaction_client.in_doubt(node).await;
         if !in_doubt.as_ref().is_ok_and(Vec::is_empty) {
             return Some(format!("node {node} lists as in doubt: {in_doubt:?}"));
         }

@@ -85,7 +85,7 @@ async fn rejoin_if_algorithm<A: Runnable<Options: Send>>(
     let (dir, config) = (cluster.dir_with_current_contacts(), cluster.config(node));
     // An interrupted call takes its node with it.
     cluster.world.crash(config.machine).await;
-    let start = async {
+    let start_node = async {
         let joins = match Joins::stored(&dir.data(node), GroupId(0))? {
             Some(_) if cluster.groups().len() > 1 => Joins::New,
             stored_joins => stored_joins.unwrap_or(config.joins),
@@ -94,7 +94,7 @@ async fn rejoin_if_algorithm<A: Runnable<Options: Send>>(
         Ok(())
     };
     let options = ChangeOptions::default().with_groups(cluster.groups());
-    dir.rejoin::<A, _>(node, &protocol_options, &options, start)
+    dir.rejoin::<A, _>(node, &protocol_options, &options, start_node)
         .await?;
     cluster.record_situation("ClusterDir::rejoin");
     Ok(true)

@@ -20,7 +20,7 @@ const GROUP_DOWNTIME: Duration = Duration::from_secs(9);
 /// Stops a group on all hosts while another group fills the log, so that the hosts have to copy its
 /// records. Afterwards these copies are the group's only data.
 pub(super) async fn stop_group_while_log_fills(cluster: &Cluster) -> Result<(), Violation> {
-    let (groups, end) = (cluster.groups(), cluster.world.elapsed() + GROUP_DOWNTIME);
+    let (groups, end_time) = (cluster.groups(), cluster.world.elapsed() + GROUP_DOWNTIME);
     let stopped_group = cluster.pick(&groups);
     let busy_group = groups[(stopped_group.0 as usize + 1) % groups.len()];
     for node in cluster.members() {
@@ -30,7 +30,7 @@ pub(super) async fn stop_group_while_log_fills(cluster: &Cluster) -> Result<(), 
         .client()?
         .group(busy_group)
         .session_pool(Duration::from_secs(1));
-    while cluster.world.elapsed() + Duration::from_secs(1) < end {
+    while cluster.world.elapsed() + Duration::from_secs(1) < end_time {
         let _ = pool.call(kv::put(b"filler", &[b'x'; 16 << 10])).await;
         sleep(Duration::from_millis(150)).await;
     }

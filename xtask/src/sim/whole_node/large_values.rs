@@ -38,7 +38,12 @@ fn generate_value(key: u64, salt: u8, length: usize) -> Vec<u8> {
 }
 
 /// `is_written` tells whether a write of the key was acknowledged before this read began.
-fn check(cluster: &Cluster, key: u64, is_written: bool, result: Bytes) -> Result<(), Violation> {
+fn check_read_result(
+    cluster: &Cluster,
+    key: u64,
+    is_written: bool,
+    result: Bytes,
+) -> Result<(), Violation> {
     let defect = match kv::Outcome::decode(result) {
         Ok(kv::Outcome::Value {
             value: read_value, ..
@@ -70,7 +75,7 @@ pub(super) async fn read_back(cluster: &Cluster) -> Result<(), Violation> {
         &|_| true,
     )
     .await?;
-    check(cluster, key, true, result)
+    check_read_result(cluster, key, true, result)
 }
 
 /// Writes keys that the checker ignores, so that messages span packets, logs span segments and
@@ -78,16 +83,16 @@ pub(super) async fn read_back(cluster: &Cluster) -> Result<(), Violation> {
 pub(super) async fn write(
     cluster: &Cluster,
     client: &Client,
-    end: Duration,
+    end_time: Duration,
 ) -> Result<(), Violation> {
     if cluster.launcher.contract() != Contract::ReplicatedLog
         || !cluster.has_huge_values && cluster.one_in(2)
     {
         return Ok(());
     }
-    let pool = |group| client.group(group).session_pool(Duration::from_secs(2));
-    let pools: Vec<_> = cluster.groups().into_iter().map(pool).collect();
-    while cluster.world.elapsed() < end {
+    let pool_for_group = |group| client.group(group).session_pool(Duration::from_secs(2));
+    let pools: Vec<_> = cluster.groups().into_iter().map(pool_for_group).collect();
+    while cluster.world.elapsed() < end_time {
         let key = cluster.random(1..=KEY_COUNT);
         let value_bytes = match cluster.has_huge_values {
             true => 32 << 10 << cluster.random(0..=4),
@@ -113,11 +118,11 @@ pub(super) async fn write(
         if is_burst {
             // More responses than a connection holds at a time.
             let is_written = cluster.large_keys.borrow().contains(&(target_group, key));
-            let reads =
+            let read_results =
                 join_all((0..6).map(|_| pools[target_group.0 as usize].call(get_request(key))))
                     .await;
-            for result in reads.into_iter().flatten() {
-                check(cluster, key, is_written, result)?;
+            for result in read_results.into_iter().flatten() {
+                check_read_result(cluster, key, is_written, result)?;
             }
         }
         sleep(Duration::from_millis(cluster.random(0..=400))).await;

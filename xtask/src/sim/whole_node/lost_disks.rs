@@ -103,10 +103,10 @@ pub(super) async fn check_admitted_disk_is_kept(
     const PROPERTY: &str = "admitted_disk_kept";
     let node = cluster.pick(&cluster.members());
     cluster.world.stop(cluster.config(node).machine).await;
-    let disk = || wal::whose(&cluster.dir.data(node)).map_err(setup_failed);
-    let (_, original_disk) = disk()?;
+    let read_disk_identity = || wal::whose(&cluster.dir.data(node)).map_err(setup_failed);
+    let (_, original_disk) = read_disk_identity()?;
     operator.repair(node).await?;
-    if disk()?.1 != original_disk {
+    if read_disk_identity()?.1 != original_disk {
         return Err(violation(
             PROPERTY,
             format!("the intact disk of node {node} was replaced"),

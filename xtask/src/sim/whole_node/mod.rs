@@ -119,8 +119,10 @@ impl SeedResult {
 
 /// How many seeds fit into the limit on open files.
 pub(super) fn concurrent_seeds_max() -> usize {
-    let limit = crate::proc::open_files_limit();
-    limit.map_or(usize::MAX, |limit| (limit / OPEN_FILES_PER_SEED) as usize)
+    let open_files_max = crate::proc::open_files_limit();
+    open_files_max.map_or(usize::MAX, |open_files_max| {
+        (open_files_max / OPEN_FILES_PER_SEED) as usize
+    })
 }
 
 /// What a run has done so far. It outlives a run that fails.
@@ -177,10 +179,10 @@ pub(super) fn run(
         }
     };
     let simulation = Simulation::new(seed).with_planted_bug(settings.planted_bug);
-    let run = simulation.traced(settings.trace).run(scenario);
-    let violation = run
+    let run_report = simulation.traced(settings.trace).run(scenario);
+    let violation = run_report
         .result
-        .unwrap_or_else(|failure| Err(violation_of(&failure, run.events > 0)))
+        .unwrap_or_else(|failure| Err(violation_of(&failure, run_report.events > 0)))
         .err();
     let (expected_violation, violation) = match violation {
         Some(violation) if is_outside_model && is_atomicity_violation(&violation) => {
@@ -194,11 +196,11 @@ pub(super) fn run(
         seed,
         nodes: node_count.into(),
         drawn: configuration,
-        events: run.events,
-        trace_hash: run.digest,
+        events: run_report.events,
+        trace_hash: run_report.digest,
         operations: run_stats.operations,
         unknown: run_stats.unknown_operations,
-        faults: run.faults,
+        faults: run_report.faults,
         checks: run_stats.checks,
         violation,
         expected: expected_violation,
@@ -208,8 +210,8 @@ pub(super) fn run(
         outcome,
         procedures: run_stats.procedures,
         situations,
-        elapsed: run.elapsed,
-        trace: run.trace,
+        elapsed: run_report.elapsed,
+        trace: run_report.trace,
     }
 }
 

@@ -51,14 +51,14 @@ pub(super) async fn wait_until_ready(cluster: &Cluster) -> Result<(), Violation>
     let deadline = cluster.world.elapsed().max(cluster.faults_end_at.get()) + LIVENESS_TIMEOUT;
     cluster.readiness.borrow_mut().clear();
     loop {
-        let reports = cluster.readiness.borrow().clone();
-        let is_ready = |node: &NodeId| reports.get(node) == Some(&Ok(()));
+        let readiness_by_node = cluster.readiness.borrow().clone();
+        let is_ready = |node: &NodeId| readiness_by_node.get(node) == Some(&Ok(()));
         if cluster.members().iter().all(is_ready) {
             cluster.count_check("readiness", 1);
             return Ok(());
         }
         if cluster.world.elapsed() >= deadline {
-            return Err(violation("readiness", format!("{reports:?}")));
+            return Err(violation("readiness", format!("{readiness_by_node:?}")));
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -49,11 +49,11 @@ impl<'a> Operator<'a> {
         }
     }
 
-    /// Until the faults end, runs random procedures that cause faults of `kinds`, and imitates some
+    /// Until the faults end, runs random procedures that cause faults of `operator_kinds`, and imitates some
     /// of the `injected_kinds` on emulated links. Returns the last backup.
     pub(super) async fn run(
         &mut self,
-        kinds: &[FaultKind],
+        operator_kinds: &[FaultKind],
         injected_kinds: &[FaultKind],
     ) -> Result<Option<TakenBackup>, Violation> {
         let cluster = self.cluster;
@@ -65,9 +65,9 @@ impl<'a> Operator<'a> {
             if cluster.has_emulated_links && cluster.one_in(3) {
                 self.impair_links(injected_kinds).await?;
             }
-            match kinds.is_empty() || cluster.one_in(5) {
+            match operator_kinds.is_empty() || cluster.one_in(5) {
                 true => self.back_up().await?,
-                false => self.run_procedure(cluster.pick(kinds)).await?,
+                false => self.run_procedure(cluster.pick(operator_kinds)).await?,
             }
         }
     }
@@ -158,7 +158,7 @@ impl<'a> Operator<'a> {
     /// Repeats `command`, with a new client each time, until it succeeds.
     async fn retry_until_success<T, E: Display>(
         &self,
-        name: &str,
+        command_name: &str,
         command: impl AsyncFn(Client) -> Result<T, E>,
     ) -> Result<T, Violation> {
         let (cluster, world) = (self.cluster, &self.cluster.world);
@@ -174,10 +174,11 @@ impl<'a> Operator<'a> {
                 Ok(Err(error)) => format!("{error:#}"),
                 Err(_) => "interrupted".to_owned(),
             };
-            world.note(format_args!("operator: {name}: {error}"));
+            world.note(format_args!("operator: {command_name}: {error}"));
             if world.elapsed() >= deadline {
-                let detail =
-                    format!("{name} still fails {LIVENESS_TIMEOUT:?} after the faults: {error}");
+                let detail = format!(
+                    "{command_name} still fails {LIVENESS_TIMEOUT:?} after the faults: {error}"
+                );
                 return Err(violation("operator_completes", detail));
             }
             sleep(Duration::from_millis(cluster.random(20..=500))).await;
@@ -185,22 +186,22 @@ impl<'a> Operator<'a> {
     }
 
     /// Makes a membership change in every group, as `consensus-node members` does.
-    async fn change_membership(&self, name: &str, change: Change) -> Result<(), Violation> {
-        self.change_membership_in(&self.cluster.groups(), name, change)
+    async fn change_membership(&self, command_name: &str, change: Change) -> Result<(), Violation> {
+        self.change_membership_in(&self.cluster.groups(), command_name, change)
             .await
     }
 
     pub(super) async fn change_membership_in(
         &self,
         groups: &[GroupId],
-        name: &str,
+        command_name: &str,
         change: Change,
     ) -> Result<(), Violation> {
         let options = ChangeOptions::default()
             .with_groups(groups.iter().copied())
             .with_timeout(COMMAND_TIMEOUT);
         let command = async |client: Client| client.ensure(&change, &options).await.map(drop);
-        self.retry_until_success(name, command).await
+        self.retry_until_success(command_name, command).await
     }
 
     /// Takes a backup, whose snapshot lists only the initial members, and grows to three members.
@@ -286,13 +287,13 @@ impl<'a> Operator<'a> {
 
     /// Replaces the disk of a stopped node, as `consensus-node node --rejoin` does.
     async fn rejoin(&self, node: NodeId) -> Result<(), Violation> {
-        let (cluster, file) = (self.cluster, self.cluster.config_file(node));
+        let (cluster, config_file) = (self.cluster, self.cluster.config_file(node));
         cluster
             .members()
             .into_iter()
             .for_each(|member| cluster.write_config(member));
         let new_rejoin = || {
-            let mut rejoin = Rejoin::new(&file, Config::read(&file)?, &cluster.path);
+            let mut rejoin = Rejoin::new(&config_file, Config::read(&config_file)?, &cluster.path);
             // A simulated host numbers its groups from 0, to cover that special group too.
             rejoin.groups = cluster.groups();
             anyhow::Ok(rejoin)
@@ -378,10 +379,11 @@ impl<'a> Operator<'a> {
     /// Runs `consensus-node members --add`, which chooses the node ID and creates the files.
     async fn add_with_command(&mut self, config: NodeConfig) -> Result<(), Violation> {
         let cluster = self.cluster;
-        let file = cluster.config_file(cluster.pick(&cluster.members()));
+        let config_file = cluster.config_file(cluster.pick(&cluster.members()));
         let host = HostAddress::try_from(config.address).map_err(setup_failed)?;
-        let add =
-            async |client| add_member(&client, &[GroupId(0)], &file, &host, COMMAND_TIMEOUT).await;
+        let add = async |client| {
+            add_member(&client, &[GroupId(0)], &config_file, &host, COMMAND_TIMEOUT).await
+        };
         self.retry_until_success("add", add).await?;
         // An interrupted command may have used up an ID. It leaves a marker.
         let created_nodes = (config.machine.0..).map(NodeId);
@@ -394,7 +396,7 @@ impl<'a> Operator<'a> {
                 .with_extension("toml.begun")
                 .exists()
         };
-        let Some((&node, &newest_created)) = created_nodes
+        let Some((&node, &newest_created_node)) = created_nodes
             .iter()
             .find(is_added)
             .zip(created_nodes.last())
@@ -404,7 +406,7 @@ impl<'a> Operator<'a> {
                 "`members --add` has created no node",
             ));
         };
-        self.newest_node = newest_created;
+        self.newest_node = newest_created_node;
         cluster.install(node, config);
         cluster.record_situation("members --add");
         self.change_membership("promote", Change::Promote(node))
@@ -415,10 +417,10 @@ impl<'a> Operator<'a> {
     async fn start_then_add(&self, node: NodeId, config: NodeConfig) -> Result<(), Violation> {
         let cluster = self.cluster;
         let authority = ClusterCa::load(&cluster.path).map_err(setup_failed)?;
-        let file = |extension| cluster.path.join(format!("node-{node}.{extension}"));
+        let path_with_extension = |extension| cluster.path.join(format!("node-{node}.{extension}"));
         let identity = authority.issue(Role::Node(node)).map_err(setup_failed)?;
         identity
-            .save(&file("pem"), &file("key"))
+            .save(&path_with_extension("pem"), &path_with_extension("key"))
             .map_err(setup_failed)?;
         let new_member = member(node, cluster.format_disk(node)?, config.address);
         cluster.install(node, config);
@@ -473,8 +475,8 @@ impl<'a> Operator<'a> {
                     preferred_leader: Some(node),
                     ..ConfigEdit::default()
                 };
-                let prefer = |member| cluster.reconfigure(member, edit);
-                cluster.members().into_iter().for_each(prefer);
+                let set_preferred_leader = |member| cluster.reconfigure(member, edit);
+                cluster.members().into_iter().for_each(set_preferred_leader);
             }
             1 if cluster.hosted_groups.is_some() => {
                 let downtime = Duration::from_millis(50 << cluster.random(0..=7));
@@ -508,13 +510,14 @@ impl<'a> Operator<'a> {
             now - Duration::from_secs(3600),
             now + validity,
         );
-        let name = format!("short-lived-{}", cluster.world.elapsed().as_millis());
-        let file = |extension| cluster.path.join(format!("{name}.{extension}"));
-        let save_result = issued_identity
-            .and_then(|issued_identity| issued_identity.save(&file("pem"), &file("key")));
+        let file_stem = format!("short-lived-{}", cluster.world.elapsed().as_millis());
+        let path_with_extension = |extension| cluster.path.join(format!("{file_stem}.{extension}"));
+        let save_result = issued_identity.and_then(|issued_identity| {
+            issued_identity.save(&path_with_extension("pem"), &path_with_extension("key"))
+        });
         save_result.map_err(setup_failed)?;
         let edit = ConfigEdit {
-            identity: Some(&name),
+            identity: Some(&file_stem),
             ..ConfigEdit::default()
         };
         cluster.reconfigure(node, edit);

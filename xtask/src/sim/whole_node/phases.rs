@@ -10,7 +10,7 @@ use super::{
     cluster::Cluster,
     databases, lost_disks, monitoring,
     operator::Operator,
-    situations::{DEEP_OPERATIONS, DEEP_PROCEDURES},
+    situations::{DEEP_HISTORY_OPERATIONS, DEEP_HISTORY_PROCEDURES},
     starter::Application,
 };
 use consensus_core::{Contract, Violation, fault::FaultKind};
@@ -46,14 +46,14 @@ pub(super) async fn run(
         faults.iter().partition(|kind| World::FAULTS.contains(kind));
     let has_databases = cluster.launcher.application() == Application::Database;
     let is_log = cluster.launcher.contract() == Contract::ReplicatedLog;
-    let run_fault_phase = async |operator: &mut Operator<'_>, operations: u64| {
+    let run_fault_phase = async |operator: &mut Operator<'_>, operation_count: u64| {
         // The clients spread their operations over this time.
-        let duration = Duration::from_millis(operations * world.random(20..=60));
+        let duration = Duration::from_millis(operation_count * world.random(20..=60));
         cluster.faults_end_at.set(world.elapsed() + duration);
         let client_load = async {
             match has_databases {
-                true => databases::run_clients(cluster, operations, duration).await,
-                false => clients::run(cluster, history, operations, duration).await,
+                true => databases::run_clients(cluster, operation_count, duration).await,
+                false => clients::run(cluster, history, operation_count, duration).await,
             }
         };
         let load_with_faults = async {
@@ -105,7 +105,12 @@ pub(super) async fn run(
     }
     for _ in 0..CALM_PHASES_MAX {
         cluster.record_situation("calm phase");
-        let client_load = clients::run(cluster, history, DEEP_OPERATIONS, CALM_PHASE_DURATION);
+        let client_load = clients::run(
+            cluster,
+            history,
+            DEEP_HISTORY_OPERATIONS,
+            CALM_PHASE_DURATION,
+        );
         try_join(client_load, operator.run_maintenance(&maintenance_faults)).await?;
         backup = run_fault_phase(operator, settings.operations / 4)
             .await?
@@ -113,8 +118,8 @@ pub(super) async fn run(
         let run_stats = cluster.run_stats.borrow();
         let lacks_procedures = is_log
             && !maintenance_faults.is_empty()
-            && run_stats.membership_procedures() < DEEP_PROCEDURES;
-        if run_stats.operations >= DEEP_OPERATIONS && !lacks_procedures {
+            && run_stats.membership_procedure_count() < DEEP_HISTORY_PROCEDURES;
+        if run_stats.operations >= DEEP_HISTORY_OPERATIONS && !lacks_procedures {
             break;
         }
     }

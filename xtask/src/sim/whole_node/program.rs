@@ -80,23 +80,23 @@ pub(crate) trait Launcher {
 
 type CreateClusterResult = Result<ClusterDir, RecoveryError>;
 
-/// Draws the options of a cluster of `node_count`. `adjust` applies those of the command line.
+/// Draws the options of a cluster of `node_count`. `override_options` applies those of the command line.
 pub(crate) fn launcher<A: Runnable>(
     node_count: u16,
     rng: &mut Chance,
-    adjust: impl Fn(&mut A::Options) + 'static,
+    override_options: impl Fn(&mut A::Options) + 'static,
 ) -> Rc<dyn Launcher> {
     let members =
         Members::new((1..=node_count).map(NodeId)).expect("the flag allows 1 to 15 nodes");
     let mut options = A::draw(&members, &mut |range| rng.within(range));
-    adjust(&mut options);
+    override_options(&mut options);
     let (application, starter) = starter::draw(rng);
     Rc::new(NodeProgram::<A> {
         application,
         starter,
         members,
         options,
-        adjust: Box::new(adjust),
+        override_options: Box::new(override_options),
     })
 }
 
@@ -125,14 +125,14 @@ struct NodeProgram<A: Runnable> {
     application: Application,
     members: Members,
     options: A::Options,
-    adjust: OptionOverrides<A::Options>,
+    override_options: OptionOverrides<A::Options>,
 }
 
 impl<A: Runnable> NodeProgram<A> {
     /// Every start has other settings, as far as the nodes of a cluster may differ.
     fn draw_options(&self, cluster: &Cluster) -> A::Options {
         let mut options = A::draw_for_node(&self.options, &mut |range| cluster.random(range));
-        (self.adjust)(&mut options);
+        (self.override_options)(&mut options);
         options
     }
 
@@ -166,9 +166,10 @@ impl<A: Runnable> NodeProgram<A> {
             && cluster.initial_members != [node];
         if suits_server && cluster.one_in(2) {
             cluster.write_config(node);
-            let file = cluster.config_file(node);
+            let config_file = cluster.config_file(node);
             let start_result =
-                consensus_node::node::start::<A>(&file, settings.protocol, settings.link).await;
+                consensus_node::node::start::<A>(&config_file, settings.protocol, settings.link)
+                    .await;
             let replicas =
                 start_result.map_err(|error| std::io::Error::other(format!("{error:#}")))?;
             cluster.dir.keep_renewed(replicas.first());
@@ -285,8 +286,8 @@ impl<A: Runnable> NodeProgram<A> {
         id: NodeId,
         process: Node,
     ) -> Result<(), Box<dyn Error>> {
-        let file = cluster.config_file(id);
-        let mut reloader = Reloader::new(&file, Config::read(&file)?);
+        let config_file = cluster.config_file(id);
+        let mut reloader = Reloader::new(&config_file, Config::read(&config_file)?);
         self.try_misconfigured_start(cluster, id, false).await?;
         if cluster.bad_disk_node.get() == Some(id) || cluster.one_in(3) {
             self.check_offline(cluster, id);
@@ -336,13 +337,13 @@ impl<A: Runnable> NodeProgram<A> {
             leader_epoch.set((status.leader == Some(id)).then_some(epoch));
             let (host, first_replica) = (host.as_ref(), replicas[0].node());
             let readiness = host.map_or_else(|| first_replica.readiness(), Host::readiness);
-            let applied = first_replica.counts().applied;
+            let applied_index = first_replica.counts().applied;
             super::true_readiness::observe(
                 cluster,
                 id,
                 readiness.is_ok(),
                 &first_replica.status(),
-                applied,
+                applied_index,
             );
             super::copies::maybe_take_copy(cluster, id);
             cluster.readiness.borrow_mut().insert(id, readiness);
@@ -425,12 +426,12 @@ impl<A: Runnable> Launcher for NodeProgram<A> {
         // On a whole node the kinds that the protocol simulator lacks stall or disconnect a node.
         // So do a slow disk and a wrong clock, which invalidates the certificates.
         let unmodelled_faults = A::outside(&self.options);
-        let stalls = matches!(
+        let is_stall = matches!(
             kind,
             FaultKind::Slow | FaultKind::Slowdisk | FaultKind::Skew | FaultKind::Enospc
         );
         unmodelled_faults.is_empty()
-            || !(unmodelled_faults.contains(&kind) || stalls || !sim::KINDS.contains(&kind))
+            || !(unmodelled_faults.contains(&kind) || is_stall || !sim::KINDS.contains(&kind))
     }
 
     fn options(&self, cluster: &Cluster) -> Box<dyn Any> {
@@ -450,7 +451,7 @@ impl<A: Runnable> Launcher for NodeProgram<A> {
     fn has_majority_quorums(&self, cluster: &Cluster) -> bool {
         // The cluster's options may ask for membership churn, which no node is started with.
         let mut options = A::draw_for_node(&self.options, &mut |range| *range.start());
-        (self.adjust)(&mut options);
+        (self.override_options)(&mut options);
         // Explicit quorum sizes stay as they are when members are added or removed. A cluster with
         // shards keeps its size.
         let member_count = cluster.initial_members.len() as u16;
@@ -480,7 +481,7 @@ impl<A: Runnable> Launcher for NodeProgram<A> {
         process: Node,
     ) -> LocalBoxFuture<'a, Result<(), Box<dyn Error>>> {
         let mut options = A::Options::default();
-        (self.adjust)(&mut options);
+        (self.override_options)(&mut options);
         Box::pin(node.serve::<A>(options, process))
     }
 

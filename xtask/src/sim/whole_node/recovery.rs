@@ -61,12 +61,13 @@ pub(super) async fn check_recovery(cluster: &Cluster, history: &History) -> Resu
         .replicas
         .open_stopped_store(cluster, LATE_GROUP, survivors[0])
     {
-        let get = kv::encode(&kv::Operation::Get {
+        let get_request = kv::encode(&kv::Operation::Get {
             key: LATE_KEY.into(),
         });
-        let expected_version = decode_version(state.read(state.applied(), &get))?;
+        let expected_version = decode_version(state.read(state.applied(), &get_request))?;
         let recovered_version = decode_version(
-            clients::read_with_retries(&recovered_cluster.client()?, None, &get, &|_| true).await?,
+            clients::read_with_retries(&recovered_cluster.client()?, None, &get_request, &|_| true)
+                .await?,
         )?;
         if recovered_version < expected_version {
             let detail = format!(
@@ -76,13 +77,13 @@ pub(super) async fn check_recovery(cluster: &Cluster, history: &History) -> Resu
         }
         cluster.count_procedure("recover with a state");
     }
-    let groups: Vec<_> = cluster
+    let origins: Vec<_> = cluster
         .groups()
         .into_iter()
         .map(|group| (group, None))
         .collect();
     let interval = || (started_at, history.now(cluster));
-    checks::check_successor(&recovered_cluster, history, &groups, &interval, PROPERTY).await
+    checks::check_successor(&recovered_cluster, history, &origins, &interval, PROPERTY).await
 }
 
 /// Lets `node` apply writes that its stalled log does not get, and then kills it.
@@ -92,10 +93,10 @@ async fn apply_ahead_of_log(cluster: &Cluster, node: NodeId) -> Result<(), Viola
         Target::Node(machine),
         Duration::from_secs(60),
     ));
-    let sessions = cluster.client()?.session_pool(Duration::from_secs(2));
+    let session_pool = cluster.client()?.session_pool(Duration::from_secs(2));
     for _ in 0..4 {
         // The survivor's state shows afterwards which of these count.
-        let _ = sessions.call(kv::put(LATE_KEY, b"value")).await;
+        let _ = session_pool.call(kv::put(LATE_KEY, b"value")).await;
     }
     cluster.world.crash(machine).await;
     Ok(())
@@ -115,7 +116,7 @@ fn recover(
     addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
     let launcher = &cluster.launcher;
-    let dirs: Vec<_> = nodes.iter().map(|node| cluster.dir.data(*node)).collect();
+    let survivor_dirs: Vec<_> = nodes.iter().map(|node| cluster.dir.data(*node)).collect();
     let open_state = |survivor: &Survivor| {
         Ok(cluster
             .replicas
@@ -128,9 +129,11 @@ fn recover(
     };
     if launcher.name() == Paxos::NAME {
         // Use the fewest disks that claim to be enough.
-        for count in 1..=dirs.len() {
-            let survivors =
-                RegisterSurvivors::read::<Paxos>(&dirs[..count], &paxos::Options::default())?;
+        for disk_count in 1..=survivor_dirs.len() {
+            let survivors = RegisterSurvivors::read::<Paxos>(
+                &survivor_dirs[..disk_count],
+                &paxos::Options::default(),
+            )?;
             if survivors.is_quorum() {
                 cluster.count_procedure("recover registers");
                 return launcher.create_cluster(
@@ -143,13 +146,13 @@ fn recover(
         }
         Err(RecoveryError::NoQuorum)
     } else if cluster.hosted_groups.is_some() {
-        let hosts: Result<Vec<_>, _> = dirs
+        let hosts: Result<Vec<_>, _> = survivor_dirs
             .iter()
             .map(|data_dir| launcher.read_host(data_dir))
             .collect();
         launcher.create_cluster(Source::Hosts(&hosts?), dir, addresses, options)
     } else {
-        let survivors: Result<Vec<_>, _> = dirs
+        let survivors: Result<Vec<_>, _> = survivor_dirs
             .iter()
             .map(|data_dir| launcher.read_survivor(data_dir))
             .collect();

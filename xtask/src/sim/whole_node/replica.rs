@@ -28,7 +28,7 @@ struct GroupHistory {
     leaders: BTreeMap<Epoch, NodeId>,
     /// The epochs whose task is running.
     running_epochs: BTreeSet<Epoch>,
-    comparison_count: u64,
+    compared_entry_count: u64,
     violation: Option<Violation>,
 }
 
@@ -97,7 +97,7 @@ impl StateMachine for Store {
             .entry(index)
             .or_insert(entry.clone())
             .clone();
-        history.comparison_count += 1;
+        history.compared_entry_count += 1;
         let last_applied = std::mem::replace(&mut state.applied, index);
         if self
             .file
@@ -320,7 +320,7 @@ impl ReplicaStores {
                 );
             }
             async move {
-                let _running = task;
+                let _task_guard = task;
                 pending().await
             }
         }));
@@ -359,18 +359,18 @@ impl ReplicaStores {
             let store = stores.get(&(group, *node))?;
             Some(store.read_stale(|store| lock(&store.state).data.clone()))
         };
-        if let Some(other) = nodes
+        if let Some(differing_node) = nodes
             .iter()
             .find(|node| data_of(node) != data_of(&nodes[0]))
         {
             let detail = format!(
-                "group {group}: nodes {} and {other} hold different data at the same index",
+                "group {group}: nodes {} and {differing_node} hold different data at the same index",
                 nodes[0]
             );
             return Err(violation("equal_replicas", detail));
         }
-        if history.comparison_count > 0 {
-            cluster.count_check("equal_replicas", history.comparison_count);
+        if history.compared_entry_count > 0 {
+            cluster.count_check("equal_replicas", history.compared_entry_count);
             cluster.count_check("one_leader_task", history.leaders.len() as u64);
         }
         Ok(())

@@ -69,21 +69,23 @@ const SITUATIONS: &[(&str, Scope)] = &[
 ];
 
 const DEEP_HISTORY: &str = "1000 operations and 5 membership procedures";
-pub(super) const DEEP_OPERATIONS: u64 = 1000;
-pub(super) const DEEP_PROCEDURES: u64 = 5;
+pub(super) const DEEP_HISTORY_OPERATIONS: u64 = 1000;
+pub(super) const DEEP_HISTORY_PROCEDURES: u64 = 5;
 
 impl RunStats {
-    pub(super) fn membership_procedures(&self) -> u64 {
-        let names = ["add", "remove", "move", "rejoin", "replace a replica"].iter();
-        names.filter_map(|name| self.procedures.get(name)).sum()
+    pub(super) fn membership_procedure_count(&self) -> u64 {
+        let procedure_names = ["add", "remove", "move", "rejoin", "replace a replica"].iter();
+        procedure_names
+            .filter_map(|name| self.procedures.get(name))
+            .sum()
     }
 
     /// Whether this run has reached each situation that its kind of cluster can reach.
     pub(super) fn situations(&self) -> BTreeMap<&'static str, bool> {
         let is_reached = |name| match name {
             DEEP_HISTORY => {
-                self.operations >= DEEP_OPERATIONS
-                    && self.membership_procedures() >= DEEP_PROCEDURES
+                self.operations >= DEEP_HISTORY_OPERATIONS
+                    && self.membership_procedure_count() >= DEEP_HISTORY_PROCEDURES
             }
             _ => {
                 self.reached_situations.contains(name)
@@ -117,7 +119,7 @@ impl Cluster {
             Hosts => self.groups().len() > 1,
             Shards => self.shards.is_some(),
         };
-        let reachable = SITUATIONS.iter().filter(|(_, scope)| applies(*scope));
-        reachable.map(|(name, _)| *name).collect()
+        let reachable_situations = SITUATIONS.iter().filter(|(_, scope)| applies(*scope));
+        reachable_situations.map(|(name, _)| *name).collect()
     }
 }

@@ -57,14 +57,14 @@ impl SmallVolumeNode {
         self.start_attempts.set(self.start_attempts.get() + 1);
         let (mut replicas, _host);
         if const { ready_made::is_hosted::<A>() }
-            && let Some(groups) = self.hosted_groups
+            && let Some(group_count) = self.hosted_groups
         {
             let host = self
                 .dir
                 .start_host(self.dir.host_settings(self.id)?)
                 .await?;
             replicas = Vec::new();
-            for group in (0..groups.into()).map(GroupId) {
+            for group in (0..group_count.into()).map(GroupId) {
                 let mut settings = ReplicaSettings::<A>::new(group, self.members.iter().copied());
                 settings.protocol = options.clone();
                 replicas.push(ready_made::start_replica(&host, settings).await?);
@@ -92,7 +92,7 @@ struct SmallVolumeCluster<'a> {
     main_cluster: &'a Cluster,
     nodes: Vec<Rc<SmallVolumeNode>>,
     /// One pool for each group.
-    sessions: Vec<SessionPool>,
+    session_pools: Vec<SessionPool>,
     /// Whether the nodes run the bank, with 2PC or 3PC.
     is_bank: bool,
 }
@@ -112,7 +112,7 @@ pub(super) async fn check_small_volumes(
     cluster.world.set_bandwidth(None);
     let small_cluster = SmallVolumeCluster::start(cluster)?;
     let has_snapshots = cluster.launcher.contract() == Contract::ReplicatedLog;
-    let keys = KEYS_MAX / if has_snapshots { 3 } else { 4 };
+    let key_count = KEYS_MAX / if has_snapshots { 3 } else { 4 };
     for round in 0..5 {
         // Every interrupted checkpoint stays in the log, and there is room for only one.
         for node in &small_cluster.nodes {
@@ -126,14 +126,14 @@ pub(super) async fn check_small_volumes(
             &[FaultKind::Kill, FaultKind::Torn, FaultKind::Powerloss],
             duration,
         );
-        join(small_cluster.write(0..keys), crashes).await.0?;
+        join(small_cluster.write(0..key_count), crashes).await.0?;
         cluster.world.note(format_args!(
             "the state has been written {} times",
             round + 1
         ));
     }
     if cluster.one_in(2) {
-        small_cluster.outgrow_volumes(keys).await?;
+        small_cluster.outgrow_volumes(key_count).await?;
         cluster.count_procedure("outgrow a volume");
     }
     small_cluster.resize_volumes(4 * VOLUME_BYTES);
@@ -175,11 +175,15 @@ impl<'a> SmallVolumeCluster<'a> {
             node
         };
         let client = dir.client().map_err(setup_failed)?;
-        let pool = |group| client.group(group).session_pool(Duration::from_secs(5));
+        let pool_for_group = |group| client.group(group).session_pool(Duration::from_secs(5));
         let cluster = Self {
             main_cluster,
             nodes: members.iter().map(install).collect(),
-            sessions: main_cluster.groups().into_iter().map(pool).collect(),
+            session_pools: main_cluster
+                .groups()
+                .into_iter()
+                .map(pool_for_group)
+                .collect(),
             is_bank: main_cluster.shards.is_none()
                 && main_cluster.launcher.contract() == Contract::AtomicCommit,
         };
@@ -187,19 +191,19 @@ impl<'a> SmallVolumeCluster<'a> {
         Ok(cluster)
     }
 
-    fn resize_volumes(&self, capacity: u64) {
+    fn resize_volumes(&self, capacity_bytes: u64) {
         for node in &self.nodes {
-            self.resize_volume(node, capacity);
+            self.resize_volume(node, capacity_bytes);
         }
     }
 
-    fn resize_volume(&self, node: &SmallVolumeNode, capacity: u64) {
+    fn resize_volume(&self, node: &SmallVolumeNode, capacity_bytes: u64) {
         let world = &self.main_cluster.world;
-        world.set_volume(machine_id(node.id), &node.dir.data(node.id), capacity);
+        world.set_volume(machine_id(node.id), &node.dir.data(node.id), capacity_bytes);
     }
 
-    /// Grows a state of `keys` keys until writes fail. Every node must keep room, and restart.
-    async fn outgrow_volumes(&self, keys: u64) -> Result<(), Violation> {
+    /// Grows a state of `key_count` keys until writes fail. Every node must keep room, and restart.
+    async fn outgrow_volumes(&self, key_count: u64) -> Result<(), Violation> {
         let new_keys = if self.is_bank {
             // The coordinator has room, so only the participants can stop the growth.
             if self.nodes.len() > 1 {
@@ -207,7 +211,7 @@ impl<'a> SmallVolumeCluster<'a> {
             }
             KEYS_MAX..2 * KEYS_MAX
         } else {
-            keys..KEYS_MAX
+            key_count..KEYS_MAX
         };
         if self.write(new_keys).await.is_ok() {
             return Err(violation(
@@ -215,7 +219,7 @@ impl<'a> SmallVolumeCluster<'a> {
                 "a state as large as the volume was accepted",
             ));
         }
-        self.await_free_space(keys * VALUE_BYTES / self.sessions.len() as u64)
+        self.await_free_space(key_count * VALUE_BYTES / self.session_pools.len() as u64)
             .await?;
         if self.is_bank {
             self.settle_at(self.nodes[self.nodes.len() - 1].id).await?;
@@ -236,8 +240,8 @@ impl<'a> SmallVolumeCluster<'a> {
             sequence: 1,
         };
         let client = self.nodes[0].dir.client().map_err(setup_failed)?;
-        let transactions = client.transactions(self.nodes[0].id);
-        let result = transactions
+        let transaction_client = client.transactions(self.nodes[0].id);
+        let result = transaction_client
             .settle(node, transaction, Outcome::Commit)
             .await;
         result.map_err(|error| {
@@ -246,14 +250,14 @@ impl<'a> SmallVolumeCluster<'a> {
         })
     }
 
-    /// Waits until each node has `bytes` free. A compaction may be using them at first.
-    async fn await_free_space(&self, bytes: u64) -> Result<(), Violation> {
+    /// Waits until each node has `required_bytes` free. A compaction may be using them at first.
+    async fn await_free_space(&self, required_bytes: u64) -> Result<(), Violation> {
         let world = &self.main_cluster.world;
         let deadline = world.elapsed() + LIVENESS_TIMEOUT / 4;
         for node in &self.nodes {
             while let Some(free_bytes) = world
                 .free_space(machine_id(node.id))
-                .filter(|free_bytes| *free_bytes < bytes)
+                .filter(|free_bytes| *free_bytes < required_bytes)
             {
                 if world.elapsed() >= deadline {
                     let detail = format!("node {} has kept only {free_bytes} bytes free", node.id);
@@ -277,7 +281,7 @@ impl<'a> SmallVolumeCluster<'a> {
     }
 
     /// The call that writes the key `key_index`.
-    fn write_call(&self, key_index: u64) -> Bytes {
+    fn write_request(&self, key_index: u64) -> Bytes {
         let (key, value) = (
             Bytes::from(key_index.to_string()),
             Bytes::from(vec![key_index as u8; VALUE_BYTES as usize]),
@@ -316,8 +320,8 @@ impl<'a> SmallVolumeCluster<'a> {
     }
 
     /// Makes one attempt to write. An aborted transfer counts as a failure.
-    async fn try_write(&self, sessions: &SessionPool, body: Bytes) -> Result<(), String> {
-        let response = sessions.call(body).await;
+    async fn try_write(&self, session_pool: &SessionPool, body: Bytes) -> Result<(), String> {
+        let response = session_pool.call(body).await;
         let response = response.map_err(|error| error.to_string())?;
         match bank::Outcome::decode(response) {
             Ok(bank::Outcome::Aborted { reason, .. }) if self.is_bank => {
@@ -328,13 +332,13 @@ impl<'a> SmallVolumeCluster<'a> {
     }
 
     async fn put(&self, key_index: u64) -> Result<(), Violation> {
-        let body = self.write_call(key_index);
-        let (world, sessions) = (
+        let body = self.write_request(key_index);
+        let (world, session_pool) = (
             &self.main_cluster.world,
-            &self.sessions[key_index as usize % self.sessions.len()],
+            &self.session_pools[key_index as usize % self.session_pools.len()],
         );
         let deadline = world.elapsed() + LIVENESS_TIMEOUT / 4;
-        while let Err(error) = self.try_write(sessions, body.clone()).await {
+        while let Err(error) = self.try_write(session_pool, body.clone()).await {
             if world.elapsed() >= deadline {
                 let free_bytes: Vec<_> = self
                     .nodes

@@ -30,23 +30,23 @@ pub(super) fn observe(
     node: NodeId,
     is_ready: bool,
     status: &Status,
-    applied: u64,
+    applied_index: u64,
 ) {
     let (expectation, now) = (&cluster.expected_readiness, cluster.world.elapsed());
     expectation
         .highest_applied
-        .set(expectation.highest_applied.get().max(applied));
-    let check = |property, detail| match is_ready {
+        .set(expectation.highest_applied.get().max(applied_index));
+    let expect_unready = |property, detail| match is_ready {
         true => cluster.report_violation(property, format!("node {node} is ready, but {detail}")),
         false => cluster.count_check(property, 1),
     };
     if let Some((lagging_node, target_index)) = expectation.catch_up_target.get()
         && lagging_node == node
-        && applied < target_index
+        && applied_index < target_index
     {
-        check(
+        expect_unready(
             "unready_while_behind",
-            format!("has applied {applied} of {target_index} entries"),
+            format!("has applied {applied_index} of {target_index} entries"),
         );
     }
     if let Some((slow_node, durable_lsn, pending_since)) = expectation.slow_disk.get()
@@ -55,7 +55,7 @@ pub(super) fn observe(
         if status.durable != durable_lsn || status.durable == status.last {
             expectation.slow_disk.set(Some((node, status.durable, now)));
         } else if now - pending_since > HUNG_DISK_TIMEOUT {
-            check(
+            expect_unready(
                 "unready_with_hung_disk",
                 format!("its disk has hung for {:?}", now - pending_since),
             );
