@@ -143,7 +143,7 @@ fn command_output(program: &str, arguments: &[&str], root: &Path) -> String {
 
 fn cpu_model() -> String {
     match fs::read_to_string("/proc/cpuinfo") {
-        Ok(text) => cpu_in(&text).unwrap_or_else(|| UNKNOWN.to_owned()),
+        Ok(text) => parse_cpu_model(&text).unwrap_or_else(|| UNKNOWN.to_owned()),
         // macOS has no `/proc`.
         Err(_) => command_output(
             "sysctl",
@@ -155,7 +155,7 @@ fn cpu_model() -> String {
 
 /// Extracts the CPU name from `/proc/cpuinfo`.
 #[must_use]
-pub fn cpu_in(text: &str) -> Option<String> {
+pub fn parse_cpu_model(text: &str) -> Option<String> {
     let values_of = |key: &str| {
         let fields = text.lines().filter_map(|line| line.split_once(':'));
         let values = fields.filter(|(name, _)| name.trim() == key);
@@ -219,23 +219,24 @@ mod tests {
                 "processor\t: 0\nCPU implementer\t: 0x41\nCPU architecture: 8\nCPU part\t: {part}\n\n"
             )
         };
-        let cpu_in = |text: &str| cpu_in(text).unwrap_or_else(|| UNKNOWN.to_owned());
+        let parse_cpu_model =
+            |text: &str| parse_cpu_model(text).unwrap_or_else(|| UNKNOWN.to_owned());
         let (small_core, large_core) = (core("0xd05"), core("0xd0b"));
         let board = "Hardware\t: BCM2835\n";
         assert_eq!(
-            cpu_in(&format!("{small_core}{small_core}{board}")),
+            parse_cpu_model(&format!("{small_core}{small_core}{board}")),
             "implementer 0x41, part 0xd05"
         );
         assert_eq!(
-            cpu_in(&format!("{small_core}{large_core}")),
+            parse_cpu_model(&format!("{small_core}{large_core}")),
             "implementer 0x41, part 0xd05 and 0xd0b"
         );
         assert_eq!(
-            cpu_in(&format!("model name\t: A\nmodel name\t: A\n{small_core}")),
+            parse_cpu_model(&format!("model name\t: A\nmodel name\t: A\n{small_core}")),
             "A"
         );
-        assert_eq!(cpu_in(board), "BCM2835");
-        assert_eq!(cpu_in(""), UNKNOWN);
+        assert_eq!(parse_cpu_model(board), "BCM2835");
+        assert_eq!(parse_cpu_model(""), UNKNOWN);
     }
 
     #[test]

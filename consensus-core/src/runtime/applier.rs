@@ -179,7 +179,7 @@ impl<A: Algorithm> ServiceRunner<A> {
     }
 
     /// The number of calls that were fetched but not yet handled.
-    pub(super) fn fetched_calls(&self) -> usize {
+    pub(super) fn fetched_call_count(&self) -> usize {
         self.queued_calls.len()
     }
 

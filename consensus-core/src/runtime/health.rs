@@ -164,7 +164,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// Logs a hung service at the leader. It blocks the group, because the protocol keeps leading,
     /// and no other node can detect it.
     pub(super) fn check_service_hang(&mut self, now: Time) {
-        let ServicePlacement::OwnTask(channel, _) = &self.application else {
+        let ServicePlacement::OwnTask(channel, _) = &self.service_placement else {
             return;
         };
         let busy_duration = channel.busy_duration(now);

@@ -27,7 +27,7 @@ const QUIET_PERIOD: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(super) struct Housekeeping {
     /// Whether anything has happened since the last run.
-    pub(super) dirty: bool,
+    pub(super) is_dirty: bool,
     pub(super) due_at: Time,
     /// Bytes submitted to the disk as of the last run.
     pub(super) appended_bytes: u64,
@@ -51,7 +51,7 @@ pub(super) struct Housekeeping {
 impl Housekeeping {
     /// When the next run is due. `None` while the node is idle.
     pub(super) fn next_due(&self) -> Option<Time> {
-        self.dirty.then_some(self.due_at)
+        self.is_dirty.then_some(self.due_at)
     }
 
     /// Whether the group, which has written `appended_bytes` bytes in total, writes almost nothing. Call
@@ -91,7 +91,7 @@ impl Housekeeping {
 
     /// Makes the work due immediately.
     pub(super) fn make_due(&mut self) {
-        (self.dirty, self.due_at) = (true, Time::ZERO);
+        (self.is_dirty, self.due_at) = (true, Time::ZERO);
     }
 
     pub(super) fn is_due(&self, now: Time, appended_bytes: u64, leader: Option<NodeId>) -> bool {
@@ -150,10 +150,12 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// Returns the records and events that the protocol has produced, and those that are durable or
     /// handled by the service.
     fn output_positions(&self) -> (Position, Position) {
-        let unhandled_event_count = match &self.application {
+        let unhandled_event_count = match &self.service_placement {
             // This service handles events synchronously.
             ServicePlacement::Inline(_) => 0,
-            ServicePlacement::OwnTask(channel, _) => channel.pending_events.load(SeqCst) as u64,
+            ServicePlacement::OwnTask(channel, _) => {
+                channel.pending_event_count.load(SeqCst) as u64
+            }
         };
         let pending_event_count = self.outbound.events.len() + self.effects.events.len();
         let produced_position = Position {

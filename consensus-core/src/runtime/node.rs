@@ -322,7 +322,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         entry_reader,
         inbox: parts.inbox.clone(),
         input: InputBatch::default(),
-        application: service_placement,
+        service_placement,
         requests: Vec::new(),
         calls,
         counters: Arc::clone(&counters),

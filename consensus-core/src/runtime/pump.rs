@@ -66,7 +66,7 @@ pub(super) struct Pump<A: Algorithm, T> {
     pub(super) entry_reader: EntryReader,
     pub(super) inbox: Inbox<A::Message>,
     pub(super) input: InputBatch<A::Message>,
-    pub(super) application: ServicePlacement<A>,
+    pub(super) service_placement: ServicePlacement<A>,
     pub(super) requests: Vec<A::Request>,
     pub(super) calls: Arc<Calls>,
     pub(super) counters: Arc<Counters>,
@@ -116,7 +116,7 @@ impl<A: Algorithm> CloseGuard<A> {
         Self {
             inbox: pump.inbox.clone(),
             calls: Arc::clone(&pump.calls),
-            channel: match &pump.application {
+            channel: match &pump.service_placement {
                 ServicePlacement::Inline(_) => None,
                 ServicePlacement::OwnTask(channel, _) => Some(Arc::clone(channel)),
             },
@@ -197,12 +197,12 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let result = self.event_loop().await;
         drop(close_guard);
         let Self {
-            application,
+            service_placement,
             record_writer,
             calls,
             ..
         } = *self;
-        let service_task = match application {
+        let service_task = match service_placement {
             ServicePlacement::Inline(_) => None,
             ServicePlacement::OwnTask(_, task) => Some(task),
         };
@@ -213,7 +213,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let now = self.clock.now();
         self.protocol.handle(now, Input::Start, &mut self.effects);
         self.finish_batch(now).await;
-        self.housekeeping.dirty = true;
+        self.housekeeping.is_dirty = true;
         let mut sleep = Box::pin(tokio::time::sleep_until(Instant::now()));
         let mut armed_deadline = None;
         let mut shutdown_deadline = None;
@@ -312,7 +312,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     }
 
     fn next_wake(&self) -> Option<Time> {
-        match &self.application {
+        match &self.service_placement {
             ServicePlacement::Inline(runner) if self.takes_calls(self.readable_lanes()) => {
                 runner.next_wake()
             }
@@ -346,7 +346,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let readable_lanes = self.readable_lanes();
         self.inbox.take(&mut self.input, readable_lanes);
         let takes_calls = self.takes_calls(readable_lanes);
-        let has_new_calls = match &mut self.application {
+        let has_new_calls = match &mut self.service_placement {
             ServicePlacement::Inline(runner) => {
                 if let Some(error) = runner.take_failure() {
                     return Err(error);
@@ -389,7 +389,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         self.batch_input_count += 2 * usize::from(did_read_back);
         // A batch that only did housekeeping does not schedule more, so that an idle node sleeps. A
         // busy service does, because nothing else would reveal that it hangs.
-        self.housekeeping.dirty = !is_idle
+        self.housekeeping.is_dirty = !is_idle
             || self.housekeeping.appended_bytes < self.record_writer.submitted_bytes
             || self.snapshot_dependency.is_waiting()
             || self.housekeeping.space.are_writes_paused
@@ -424,7 +424,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if disk_backlog_bytes > self.options.disk_backlog.saturating_mul(2) {
             return ReadableLanes::Nothing;
         }
-        let is_service_behind = match &self.application {
+        let is_service_behind = match &self.service_placement {
             ServicePlacement::Inline(_) => false,
             ServicePlacement::OwnTask(channel, _) => channel.is_behind(self.options.events_waiting),
         };
@@ -454,7 +454,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             // `housekeeping.leader` is the leader that was last published.
             return now >= deadline || self.housekeeping.leader.is_some_and(is_other_node);
         }
-        let open_call_count = match &self.application {
+        let open_call_count = match &self.service_placement {
             ServicePlacement::Inline(runner) => runner.open_calls(),
             ServicePlacement::OwnTask(channel, _) => channel.open_calls.load(SeqCst),
         };
@@ -480,8 +480,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         }
         self.handle_messages(now, readable_lanes);
         let earlier_request_count = self.requests.len();
-        if let ServicePlacement::Inline(runner) = &mut self.application {
-            self.batch_input_count += runner.fetched_calls();
+        if let ServicePlacement::Inline(runner) = &mut self.service_placement {
+            self.batch_input_count += runner.fetched_call_count();
             runner.handle_calls(now);
             runner.wake(now);
             self.requests.append(runner.requests());

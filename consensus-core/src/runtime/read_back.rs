@@ -118,7 +118,7 @@ impl<A: Algorithm, T> Pump<A, T> {
         };
         for (log_number, eviction) in self.protocol.evictions() {
             eviction.set_bytes_max(bytes_max);
-            if let ServicePlacement::OwnTask(channel, _) = &self.application {
+            if let ServicePlacement::OwnTask(channel, _) = &self.service_placement {
                 // Queued events keep their entries in memory, evicted or not.
                 channel.set_bytes_max(bytes_max as u64);
                 eviction.pause_delivery(channel.is_behind(self.options.events_waiting));

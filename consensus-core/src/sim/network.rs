@@ -136,7 +136,7 @@ impl Network {
     /// Copies the faults of `other`, whose messages share the same links.
     pub(crate) fn copy_faults_from(&mut self, other: &Self) {
         self.config.clone_from(&other.config);
-        for (link, other_link) in self.links.iter_mut().zip(&other_link.links) {
+        for (link, other_link) in self.links.iter_mut().zip(&other.links) {
             (link.close_count, link.clogged_until) =
                 (other_link.close_count, other_link.clogged_until);
         }

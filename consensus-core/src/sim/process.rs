@@ -166,7 +166,7 @@ pub(crate) struct Node {
     /// How many pause faults are active.
     pub(crate) pause_depth: u32,
     /// Extra delay before every batch, in nanoseconds.
-    pub(crate) processing_delay: u64,
+    pub(crate) processing_delay_nanos: u64,
     /// Incremented by every start and crash, which invalidates earlier scheduled events.
     pub(crate) incarnation: u32,
     /// The world's time at which the node's timers are checked next.
@@ -192,7 +192,7 @@ impl Node {
             is_held_down: false,
             clock: Clock::synchronized(),
             pause_depth: 0,
-            processing_delay: 0,
+            processing_delay_nanos: 0,
             incarnation: 0,
             next_wake_at: u64::MAX,
             is_batch_scheduled: false,

@@ -148,7 +148,7 @@ mod tests {
             value: value.clone(),
         });
         assert_eq!(as_put(&put_body), Some((&key[..], &value[..])));
-        assert_eq!(super::put(&key, &value), put_body);
+        assert_eq!(put(&key, &value), put_body);
         for prefix_len in 0..put_body.len() {
             assert_eq!(as_put(&put_body[..prefix_len]), None, "{prefix_len}");
         }

@@ -52,7 +52,7 @@ pub(in crate::runtime) struct ServiceChannel<A: Algorithm> {
     needs_wakeup: AtomicBool,
     requests: Mutex<Vec<A::Request>>,
     /// The number of events that the service has not handled yet.
-    pub(in crate::runtime) pending_events: AtomicUsize,
+    pub(in crate::runtime) pending_event_count: AtomicUsize,
     /// The bytes of log that correspond to those events.
     pending_bytes: AtomicU64,
     /// The log's memory limit, which applies to `pending_bytes` too.
@@ -99,7 +99,7 @@ impl<A: Algorithm> ServiceChannel<A> {
             }),
             needs_wakeup: AtomicBool::new(false),
             requests: Mutex::new(Vec::new()),
-            pending_events: AtomicUsize::new(0),
+            pending_event_count: AtomicUsize::new(0),
             pending_bytes: AtomicU64::new(0),
             bytes_max: AtomicU64::new(u64::MAX),
             open_calls: AtomicUsize::new(0),
@@ -127,7 +127,7 @@ impl<A: Algorithm> ServiceChannel<A> {
             return;
         }
         let is_urgent = !new_events.iter().all(A::can_wait);
-        self.pending_events.fetch_add(new_events.len(), SeqCst);
+        self.pending_event_count.fetch_add(new_events.len(), SeqCst);
         {
             let mut queue = lock(&self.events);
             let new_bytes =
@@ -150,7 +150,7 @@ impl<A: Algorithm> ServiceChannel<A> {
 
     /// For the pump: whether the service must catch up before the node accepts more input.
     pub(in crate::runtime) fn is_behind(&self, events_limit: usize) -> bool {
-        let (pending_event_count, pending_bytes) = (&self.pending_events, &self.pending_bytes);
+        let (pending_event_count, pending_bytes) = (&self.pending_event_count, &self.pending_bytes);
         self.exceeds_limits(
             pending_event_count.load(SeqCst),
             pending_bytes.load(SeqCst),
@@ -216,7 +216,7 @@ impl<A: Algorithm> ServiceChannel<A> {
     /// For the service: reports that `event_count` events, corresponding to `handled_bytes` of log, have been
     /// handled.
     fn mark_handled(&self, event_count: usize, handled_bytes: u64, events_limit: usize) {
-        let event_count_before = self.pending_events.fetch_sub(event_count, SeqCst);
+        let event_count_before = self.pending_event_count.fetch_sub(event_count, SeqCst);
         let bytes_before = self.pending_bytes.fetch_sub(handled_bytes, SeqCst);
         if self.exceeds_limits(event_count_before, bytes_before, events_limit) {
             // The pump may have stopped reading because this queue was too long.
@@ -257,7 +257,7 @@ pub(in crate::runtime) async fn run<A: Algorithm>(
             return;
         }
         if did_work {
-            let has_pending_events = channel.pending_events.load(SeqCst) > 0;
+            let has_pending_events = channel.pending_event_count.load(SeqCst) > 0;
             let now = has_pending_events.then(|| runner.clock.now());
             match now.filter(|now| *now >= next_yield_at) {
                 Some(now) => {

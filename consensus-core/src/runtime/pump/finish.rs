@@ -145,7 +145,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let events = &mut self.outbound.events;
         let has_delivered = !events.is_empty();
         self.events_delivered += events.len() as u64;
-        match &mut self.application {
+        match &mut self.service_placement {
             ServicePlacement::Inline(runner) => {
                 let is_sampled = !events.is_empty()
                     && self
@@ -194,8 +194,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         }
         let backlog_bytes = self.record_writer.disk.backlog() as u64;
         counters.disk_backlog.set(backlog_bytes);
-        if let ServicePlacement::OwnTask(channel, _) = &self.application {
-            let pending_event_count = channel.pending_events.load(SeqCst) as u64;
+        if let ServicePlacement::OwnTask(channel, _) = &self.service_placement {
+            let pending_event_count = channel.pending_event_count.load(SeqCst) as u64;
             counters.events_waiting.set(pending_event_count);
         }
     }

@@ -94,9 +94,9 @@ impl Faults {
                 node.pause_depth += 1;
                 (format!("{kind}"), Repair::Resume(node_index))
             }
-            FaultKind::Slow if node.is_running() && node.processing_delay == 0 => {
-                node.processing_delay = rng.within(NANOS_PER_MS / 10..=20 * NANOS_PER_MS);
-                let delay = Time::from_nanos(node.processing_delay);
+            FaultKind::Slow if node.is_running() && node.processing_delay_nanos == 0 => {
+                node.processing_delay_nanos = rng.within(NANOS_PER_MS / 10..=20 * NANOS_PER_MS);
+                let delay = Time::from_nanos(node.processing_delay_nanos);
                 (format!("{kind} by {delay}"), Repair::ResetSpeed(node_index))
             }
             FaultKind::Skew => {

@@ -376,7 +376,7 @@ impl Faults {
                     _ => config.slower = 1,
                 }
             }
-            Repair::ResetSpeed(node_index) => world.nodes[node_index].processing_delay = 0,
+            Repair::ResetSpeed(node_index) => world.nodes[node_index].processing_delay_nanos = 0,
             Repair::ResetClock(node_index) => world.set_clock_rate(node_index, Clock::NORMAL_RATE),
             Repair::FreeSpace(node_index) => {
                 world.trace_event(Some(node_index), || {
@@ -402,7 +402,7 @@ impl Faults {
         world.network.protect(core_nodes);
         for &node_index in core_nodes {
             let node = &mut world.nodes[node_index];
-            node.processing_delay = 0;
+            node.processing_delay_nanos = 0;
             node.disk.extra_latency_nanos = 0;
             node.disk.fails_next_sync = false;
             world.set_clock_rate(node_index, Clock::NORMAL_RATE);

@@ -12,7 +12,7 @@ pub(super) struct MachineState {
     pub(super) is_up: bool,
     is_held_down: bool,
     pause_depth: u32,
-    processing_delay: u64,
+    processing_delay_nanos: u64,
     clock_rate: u64,
     is_disk_full: bool,
     extra_sync_latency_nanos: u64,
@@ -26,7 +26,7 @@ impl MachineState {
             is_up: node.is_up,
             is_held_down: node.is_held_down,
             pause_depth: node.pause_depth,
-            processing_delay: node.processing_delay,
+            processing_delay_nanos: node.processing_delay_nanos,
             clock_rate: node.clock.rate(),
             is_disk_full: node.disk.is_full,
             extra_sync_latency_nanos: node.disk.extra_latency_nanos,
@@ -44,8 +44,8 @@ impl MachineState {
     ) -> Result<(), Violation> {
         let node = &mut world.nodes[node_index];
         let previous_state = Self::from_node(node);
-        (node.processing_delay, node.disk.extra_latency_nanos) =
-            (self.processing_delay, self.extra_sync_latency_nanos);
+        (node.processing_delay_nanos, node.disk.extra_latency_nanos) =
+            (self.processing_delay_nanos, self.extra_sync_latency_nanos);
         node.pause_depth = node.pause_depth.max(self.pause_depth);
         (node.disk.damage, node.is_held_down) = (self.damage, self.is_held_down);
         node.disk.is_full |= self.is_disk_full;

@@ -122,7 +122,7 @@ pub(crate) struct Environment {
     pub(crate) read_back_count: u64,
     pub(super) liveness_probes: Option<LivenessProbes>,
     /// Timers that have expired, at all nodes.
-    pub(super) expired_timers: u64,
+    pub(super) expired_timer_count: u64,
     /// None in runs without an operator, in which no node ever has another disk.
     pub(crate) identities: Option<Identities>,
     /// The nodes are replicas on machines that also run other groups.
@@ -130,7 +130,7 @@ pub(crate) struct Environment {
     /// The operator has closed the service for maintenance.
     pub(crate) refuses_calls: bool,
     /// The highest index that any service has applied.
-    pub(super) highest_applied: Index,
+    pub(super) highest_applied_index: Index,
     /// `None` outside seeded runs, where a test may bypass the services.
     pub(crate) guarantees: Option<GuaranteeChecker>,
 }
@@ -185,11 +185,11 @@ impl Environment {
             log_memory_max: read_back::log_memory_limit(seed),
             read_back_count: 0,
             liveness_probes: None,
-            expired_timers: 0,
+            expired_timer_count: 0,
             identities: None,
             shares_machines: false,
             refuses_calls: false,
-            highest_applied: Index::ZERO,
+            highest_applied_index: Index::ZERO,
         }
     }
 

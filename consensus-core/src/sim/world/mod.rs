@@ -316,7 +316,7 @@ impl<A: Algorithm> World<A> {
     #[must_use]
     #[doc(alias = "expired_timer_count")]
     pub const fn expired(&self) -> u64 {
-        self.env.expired_timers
+        self.env.expired_timer_count
     }
 
     /// The counts of one node's messages, syncs and records. Zero for a non-member.

@@ -308,7 +308,7 @@ impl<'a, A: Algorithm> Driver<'a, A> {
             let now = node.clock.read(env.now);
             if !env.is_manual {
                 while let Some(timer) = process.timers.pop(now) {
-                    env.expired_timers += 1;
+                    env.expired_timer_count += 1;
                     process.inbox.push(Input::Timer(timer));
                 }
             }
@@ -407,9 +407,9 @@ impl<'a, A: Algorithm> Driver<'a, A> {
         if let Some(reason) = context.service.failure() {
             return Err(state_mismatch(id, reason));
         }
-        context.env.highest_applied = context
+        context.env.highest_applied_index = context
             .env
-            .highest_applied
+            .highest_applied_index
             .max(context.service.applied().unwrap_or_default());
         if !context.outbox.snapshots.is_empty() {
             let orders = mem::take(&mut context.outbox.snapshots);
@@ -566,7 +566,7 @@ impl Environment {
     /// If so, schedules it.
     fn try_defer_batch(&mut self, node_index: usize) -> bool {
         let node = &mut self.nodes[node_index];
-        let delay = self.settings.gather + node.processing_delay;
+        let delay = self.settings.gather + node.processing_delay_nanos;
         if delay > 0 && !mem::replace(&mut node.is_batch_scheduled, true) {
             let (node, incarnation) = (node_index as u16, node.incarnation);
             self.schedule(

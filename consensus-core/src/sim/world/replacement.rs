@@ -110,7 +110,8 @@ impl dyn AnyWorld + '_ {
         let files = intact_nodes.flat_map(|node| &node.disk.snapshots);
         let mut files = files.filter(|file| file.manifest.id.is_self_contained());
         files.find(|file| {
-            file.manifest.index == self.highest_applied && self.highest_applied > Index::ZERO
+            file.manifest.index == self.highest_applied_index
+                && self.highest_applied_index > Index::ZERO
         })
     }
 
