@@ -13,18 +13,18 @@ use std::collections::BTreeSet;
 
 /// Runs `compare`.
 pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
-    let first = Report::read(&flags.first).map_err(refused)?;
-    let second = Report::read(&flags.second).map_err(refused)?;
-    let comparison = Diff::between(&first, &second);
+    let first_report = Report::read(&flags.first).map_err(refused)?;
+    let second_report = Report::read(&flags.second).map_err(refused)?;
+    let comparison = Diff::between(&first_report, &second_report);
     crate::output::show!("{}", comparison.render());
-    let regions = [&first, &second].map(Report::region_lines);
+    let regions = [&first_report, &second_report].map(Report::region_lines);
     crate::output::show!("{}", regions[0]);
     if regions[1] != regions[0] {
         crate::output::show!("{}", regions[1]);
     }
-    warn_about_differences(&first, &second);
+    warn_about_differences(&first_report, &second_report);
     let invalidated_runs = match flags.fail_above {
-        Some(_) => Diff::invalidated(&first, &second),
+        Some(_) => Diff::invalidated(&first_report, &second_report),
         None => Vec::new(),
     };
     // A run that has become invalid also leaves nothing to compare, but that is a result.
@@ -34,9 +34,9 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
              in common; {} has {}, {} has {}; `cargo xtask report A B --into DIR` shows runs with different \
              settings in one report",
             flags.first.display(),
-            summarize_runs(&first),
+            summarize_runs(&first_report),
             flags.second.display(),
-            summarize_runs(&second)
+            summarize_runs(&second_report)
         )));
     }
     let Some(tolerance_percent) = flags.fail_above else {
@@ -66,22 +66,30 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
 
 /// Warns about differences in flags and environment that the comparison does not account for, and
 /// that may explain the figures.
-fn warn_about_differences(first: &Report, second: &Report) {
-    let (old, new) = (&first.command, &second.command);
-    let flags = different_flags(old, new);
+fn warn_about_differences(first_report: &Report, second_report: &Report) {
+    let (first_command, second_command) = (&first_report.command, &second_report.command);
+    let flags = different_flags(first_command, second_command);
     if !flags.is_empty() {
         let flags = flags.into_iter().collect::<Vec<_>>().join(", ");
-        crate::output::eshowln!("warning: the commands differ in {flags}:\n  {old}\n  {new}");
+        crate::output::eshowln!(
+            "warning: the commands differ in {flags}:\n  {first_command}\n  {second_command}"
+        );
     }
-    let environment_differences = first.environment.differences(&second.environment);
+    let environment_differences = first_report
+        .environment
+        .differences(&second_report.environment);
     if !environment_differences.is_empty() {
-        let parts = environment_differences.join(", ");
-        crate::output::eshowln!("warning: the environments differ: {parts}");
+        let difference_list = environment_differences.join(", ");
+        crate::output::eshowln!("warning: the environments differ: {difference_list}");
     }
-    let unknown_fields = first.environment.unknown_to_both(&second.environment);
+    let unknown_fields = first_report
+        .environment
+        .unknown_to_both(&second_report.environment);
     if !unknown_fields.is_empty() {
-        let parts = unknown_fields.join(", ");
-        crate::output::eshowln!("warning: unknown in both reports, and perhaps different: {parts}");
+        let field_list = unknown_fields.join(", ");
+        crate::output::eshowln!(
+            "warning: unknown in both reports, and perhaps different: {field_list}"
+        );
     }
 }
 
@@ -91,8 +99,8 @@ const IGNORED_FLAGS: [&str; 4] = ["--out", "--seed", "--json", "--history"];
 /// The flags that only one of two commands has, or that have other values there.
 fn different_flags<'a>(first: &'a str, second: &'a str) -> BTreeSet<&'a str> {
     let (first, second) = (flags_of(first), flags_of(second));
-    let different = first.symmetric_difference(&second).map(|(flag, _)| *flag);
-    different
+    let differing_flags = first.symmetric_difference(&second).map(|(flag, _)| *flag);
+    differing_flags
         .filter(|flag| !IGNORED_FLAGS.contains(flag))
         .collect()
 }
@@ -101,16 +109,16 @@ fn different_flags<'a>(first: &'a str, second: &'a str) -> BTreeSet<&'a str> {
 fn summarize_runs(report: &Report) -> String {
     let describe = |run: &Run| {
         let invalid_suffix = if run.verdict.valid { "" } else { ", invalid" };
-        let (name, nodes, payload) = (run.title(), run.nodes, run.payload);
+        let (name, node_count, payload) = (run.title(), run.nodes, run.payload);
         format!(
-            "{name} ({nodes} nodes, {} clients, {payload} B{invalid_suffix})",
+            "{name} ({node_count} nodes, {} clients, {payload} B{invalid_suffix})",
             run.clients
         )
     };
-    let runs: BTreeSet<String> = report.runs.iter().map(describe).collect();
-    match runs.is_empty() {
+    let run_descriptions: BTreeSet<String> = report.runs.iter().map(describe).collect();
+    match run_descriptions.is_empty() {
         true => "no run at all".to_owned(),
-        false => runs.into_iter().collect::<Vec<_>>().join(", "),
+        false => run_descriptions.into_iter().collect::<Vec<_>>().join(", "),
     }
 }
 

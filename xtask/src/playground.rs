@@ -62,10 +62,10 @@ pub(crate) fn run(flags: &PlaygroundFlags) -> anyhow::Result<u8> {
 /// Writes a page, and prints its path.
 pub(crate) fn write(file: &Path, initial_view: &InitialView) -> anyhow::Result<()> {
     let page = render_page(&root_dir(), initial_view)?;
-    let write_error = || format!("cannot write {}", file.display());
+    let write_error_message = || format!("cannot write {}", file.display());
     if let Some(directory) = file.parent() {
         fs::create_dir_all(directory)
-            .with_context(write_error)
+            .with_context(write_error_message)
             .map_err(refused)?;
     }
     bench::report::write(file, &page).map_err(refused)?;

@@ -42,7 +42,8 @@ pub(crate) async fn usage(pid: u32) -> io::Result<Usage> {
 /// # Errors
 /// If there is no such process, or the kernel has no per-thread accounting.
 pub(crate) fn thread_cpu_times(pid: u32) -> io::Result<SortedMap<OsString, Duration>> {
-    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "unexpected format in /proc");
+    let malformed_error =
+        || io::Error::new(io::ErrorKind::InvalidData, "unexpected format in /proc");
     let mut cpu_times = SortedMap::new();
     for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
         let thread = thread?;
@@ -51,8 +52,11 @@ pub(crate) fn thread_cpu_times(pid: u32) -> io::Result<SortedMap<OsString, Durat
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             schedstat => schedstat?,
         };
-        let run_time_ns = schedstat.split_whitespace().next().ok_or_else(malformed)?;
-        let run_time_ns = run_time_ns.parse().map_err(|_| malformed())?;
+        let run_time_ns = schedstat
+            .split_whitespace()
+            .next()
+            .ok_or_else(malformed_error)?;
+        let run_time_ns = run_time_ns.parse().map_err(|_| malformed_error())?;
         cpu_times.insert(thread.file_name(), Duration::from_nanos(run_time_ns));
     }
     Ok(cpu_times)
@@ -63,8 +67,9 @@ pub(crate) fn thread_cpu_times(pid: u32) -> io::Result<SortedMap<OsString, Durat
 /// # Errors
 /// When the files have another format.
 pub(crate) fn parse_proc(stat: &str, status: &str) -> io::Result<Usage> {
-    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "unexpected format in /proc");
-    let ticks = cpu_ticks(stat).ok_or_else(malformed)?;
+    let malformed_error =
+        || io::Error::new(io::ErrorKind::InvalidData, "unexpected format in /proc");
+    let ticks = cpu_ticks(stat).ok_or_else(malformed_error)?;
     Ok(Usage {
         cpu_time: Duration::from_nanos(
             ticks * 1_000_000_000 / rustix::param::clock_ticks_per_second(),
@@ -79,9 +84,9 @@ pub(crate) fn parse_proc(stat: &str, status: &str) -> io::Result<Usage> {
 ///
 /// # Errors
 /// For any other format. The whole seconds of other systems are too coarse for a short run.
-pub(crate) fn parse_ps(time: &str) -> io::Result<Usage> {
+pub(crate) fn parse_ps(time_text: &str) -> io::Result<Usage> {
     let cpu_time = || {
-        let (minutes, seconds) = time
+        let (minutes, seconds) = time_text
             .trim()
             .split_once(':')
             .filter(|(_, s)| s.contains('.'))?;
@@ -160,8 +165,8 @@ mod tests {
                 (millis, None)
             );
         }
-        for unknown in ["", "00:00:01", "0:01", "1-02:03:04"] {
-            assert!(parse_ps(unknown).is_err(), "{unknown}");
+        for unsupported_time in ["", "00:00:01", "0:01", "1-02:03:04"] {
+            assert!(parse_ps(unsupported_time).is_err(), "{unsupported_time}");
         }
     }
 

@@ -48,11 +48,11 @@ fn print_report(report: &Report, directory: &Path, writes_charts: bool) -> anyho
     crate::output::show!("{}", report.to_text());
     crate::output::eshowln!("wrote {}", Report::page(directory).display());
     if writes_charts {
-        let drawings = report.write_drawings(directory).map_err(refused)?;
-        for drawing in &drawings {
-            crate::output::eshowln!("wrote {}", drawing.display());
+        let chart_paths = report.write_drawings(directory).map_err(refused)?;
+        for chart_path in &chart_paths {
+            crate::output::eshowln!("wrote {}", chart_path.display());
         }
-        if drawings.is_empty() {
+        if chart_paths.is_empty() {
             crate::output::eshowln!("nothing to draw: no operation was recorded");
         }
     }
@@ -71,9 +71,9 @@ fn join(sources: &[PathBuf], destination: &Path, allows_mixed: bool) -> anyhow::
             source.display()
         )));
     }
-    let (first, others) = sources.split_first().context("there is no report")?;
-    let mut joined_report = Report::read(first).map_err(refused)?;
-    for (report_number, source) in (2..).zip(others) {
+    let (first_source, other_sources) = sources.split_first().context("there is no report")?;
+    let mut joined_report = Report::read(first_source).map_err(refused)?;
+    for (report_number, source) in (2..).zip(other_sources) {
         let report = Report::read(source).map_err(refused)?;
         joined_report
             .join(report, report_number, allows_mixed)
@@ -82,8 +82,8 @@ fn join(sources: &[PathBuf], destination: &Path, allows_mixed: bool) -> anyhow::
                     JoinError::Conditions(_) => "; `--mixed` joins them anyway",
                     _ => "",
                 };
-                let (first, source) = (first.display(), source.display());
-                refusal(format!("{first} and {source}: {error}{remedy}"))
+                let (first_source, source) = (first_source.display(), source.display());
+                refusal(format!("{first_source} and {source}: {error}{remedy}"))
             })?;
     }
     joined_report.write(destination).map_err(refused)?;

@@ -56,7 +56,7 @@ pub(super) struct Audit {
     /// The time that transactions were given to finish. `None` if a fault may have blocked them.
     grace_period: Option<Duration>,
     /// The number of nodes that a transfer touches; `None` for all.
-    participants: Option<u16>,
+    participant_count: Option<u16>,
 }
 
 impl Audit {
@@ -65,10 +65,10 @@ impl Audit {
         self.unresponsive_nodes.is_empty() && holdings.all(|holdings| holdings.prepared_count == 0)
     }
 
-    /// A warning if only one of `nodes` participants was left to query.
-    pub(super) fn single_node_warning(&self, nodes: u16) -> Option<String> {
+    /// A warning if only one of `node_count` participants was left to query.
+    pub(super) fn single_node_warning(&self, node_count: u16) -> Option<String> {
         match &self.holdings[..] {
-            [only_node] if nodes > 1 && self.unresponsive_nodes.is_empty() => Some(format!(
+            [only_node] if node_count > 1 && self.unresponsive_nodes.is_empty() => Some(format!(
                 "unread: at the end only node {} was running of those with accounts, so these were \
                  compared with the clients' results, and with no other node",
                 only_node.node
@@ -88,13 +88,13 @@ pub(super) async fn audit(nodes: &Nodes, plan: &Plan) -> Audit {
     loop {
         let mut audit = Audit {
             grace_period,
-            participants: plan.participants,
+            participant_count: plan.participant_count,
             ..Audit::default()
         };
         for node in nodes
             .running_nodes()
             .into_iter()
-            .filter(|n| n.0 <= plan.nodes)
+            .filter(|n| n.0 <= plan.node_count)
         {
             match fetch_holdings(nodes, node).await {
                 Some(holdings) => audit.holdings.push(holdings),
@@ -110,8 +110,8 @@ pub(super) async fn audit(nodes: &Nodes, plan: &Plan) -> Audit {
 
 /// Whether a fault that impairs communication between nodes is still active after the run.
 pub(super) fn has_permanent_network_fault(faults: &Schedule) -> bool {
-    let mut permanent = faults.faults.iter().filter(|spec| spec.lasting.is_none());
-    permanent.any(|spec| {
+    let mut permanent_faults = faults.faults.iter().filter(|spec| spec.lasting.is_none());
+    permanent_faults.any(|spec| {
         matches!(
             spec.fault.family(),
             FaultFamily::Link | FaultFamily::Partition
@@ -119,12 +119,12 @@ pub(super) fn has_permanent_network_fault(faults: &Schedule) -> bool {
     })
 }
 
-/// Whether a cluster with `nodes` initial members must be available after the faults: `running_count`
+/// Whether a cluster with `initial_member_count` initial members must be available after the faults: `running_count`
 /// reaches the number that the algorithm needs, and no fault separates the nodes. Earlier
 /// unavailability is no excuse.
 pub(super) fn can_serve(
     faults: &Schedule,
-    nodes: u16,
+    initial_member_count: u16,
     running_count: usize,
     nodes_needed: impl FnOnce(u16) -> usize,
 ) -> bool {
@@ -134,18 +134,19 @@ pub(super) fn can_serve(
     };
     let joined_count = count_faults(|fault| matches!(fault, Fault::Add(_)));
     let removed_count = count_faults(|fault| matches!(fault, Fault::Remove(_)));
-    let members = (usize::from(nodes) + joined_count).saturating_sub(removed_count);
-    let nodes_needed = nodes_needed(u16::try_from(members).unwrap_or(u16::MAX));
+    let member_count =
+        (usize::from(initial_member_count) + joined_count).saturating_sub(removed_count);
+    let nodes_needed = nodes_needed(u16::try_from(member_count).unwrap_or(u16::MAX));
     running_count >= nodes_needed && !has_permanent_network_fault(faults)
 }
 
-/// How many of `members` nodes must be running for all written data to be readable.
-pub(super) fn nodes_needed(plan: &Plan, catalogue: Catalogue, members: u16) -> usize {
-    match plan.shards {
+/// How many of `member_count` nodes must be running for all written data to be readable.
+pub(super) fn nodes_needed(plan: &Plan, catalogue: Catalogue, member_count: u16) -> usize {
+    match plan.shard_count {
         // Each shard is a replicated log, so unlike transactions between nodes, a majority is
         // enough.
-        Some(_) => majority(members.into()),
-        None => catalogue.nodes_needed(&plan.name, &plan.node_options(), members),
+        Some(_) => majority(member_count.into()),
+        None => catalogue.nodes_needed(&plan.name, &plan.node_options(), member_count),
     }
 }
 
@@ -214,14 +215,14 @@ impl Holdings {
 }
 
 /// Compares the clients' outcomes with the nodes' accounts.
-pub(super) fn check_atomicity(nodes: u16, reported: &Transfers, audit: Audit) -> CheckReport {
-    let unfinished = describe_unfinished(&audit);
+pub(super) fn check_atomicity(node_count: u16, reported: &Transfers, audit: Audit) -> CheckReport {
+    let unfinished_failure = describe_unfinished(&audit);
     let failure = match check_balances(
-        Participants::new(nodes, audit.participants),
+        Participants::new(node_count, audit.participant_count),
         reported,
         audit.holdings,
     ) {
-        Ok(()) => unfinished,
+        Ok(()) => unfinished_failure,
         Err(detail) => Some((Failure::Violated, detail)),
     };
     CheckReport::new("atomic", reported.done + reported.open, failure)
@@ -282,16 +283,17 @@ fn check_balances(
             .filter(|account| stores_account(node, **account))
             .collect::<BTreeSet<_>>()
         {
-            let (committed, unknown) = reported.accounts.get(account).copied().unwrap_or_default();
-            let (applied_count, in_doubt) = holdings.transfers_on(*account);
-            if applied_count + in_doubt < saturating_i64(committed) {
+            let (committed_count, unknown_count) =
+                reported.accounts.get(account).copied().unwrap_or_default();
+            let (applied_count, in_doubt_count) = holdings.transfers_on(*account);
+            if applied_count + in_doubt_count < saturating_i64(committed_count) {
                 return Err(format!(
-                    "account {account}: clients were told of {committed} commits, node {node} holds {applied_count} and {in_doubt} in doubt"
+                    "account {account}: clients were told of {committed_count} commits, node {node} holds {applied_count} and {in_doubt_count} in doubt"
                 ));
             }
-            if applied_count > saturating_i64(committed + unknown) {
+            if applied_count > saturating_i64(committed_count + unknown_count) {
                 return Err(format!(
-                    "account {account}: clients were told of {committed} commits and not told the outcome of {unknown} \
+                    "account {account}: clients were told of {committed_count} commits and not told the outcome of {unknown_count} \
                      transfers, node {node} holds {applied_count}"
                 ));
             }
@@ -301,8 +303,9 @@ fn check_balances(
         for account in ahead.transfers.keys() {
             let applied_count = ahead.transfers_on(*account).0;
             let behind = all_holdings.iter().find(|behind| {
-                let (applied, in_doubt) = behind.transfers_on(*account);
-                stores_account(behind.node, *account) && applied + in_doubt < applied_count
+                let (behind_applied_count, in_doubt_count) = behind.transfers_on(*account);
+                stores_account(behind.node, *account)
+                    && behind_applied_count + in_doubt_count < applied_count
             });
             if let Some(behind) = behind {
                 return Err(format!(
@@ -327,24 +330,29 @@ mod tests {
     use crate::{cluster::plan::build_plans, flags::ClusterFlags};
     use bench::algorithms::Shipped;
 
-    /// One of two nodes, with `applied` applied and `in_doubt` in-doubt transfers on account 7.
-    fn node_holdings(node: u16, applied: i64, in_doubt: usize) -> Holdings {
+    /// One of two nodes, with `applied_count` applied and `in_doubt_count` in-doubt transfers on account 7.
+    fn node_holdings(node: u16, applied_count: i64, in_doubt_count: usize) -> Holdings {
         let sign = if node == 1 { -1 } else { 1 };
         let update = |delta| Update {
             node: NodeId(node),
             account: 7,
             delta,
         };
-        let prepared = vec![((), vec![update(sign)]); in_doubt];
-        Holdings::new(NodeId(node), &[update(sign * applied)], &prepared)
+        let prepared = vec![((), vec![update(sign)]); in_doubt_count];
+        Holdings::new(NodeId(node), &[update(sign * applied_count)], &prepared)
     }
 
-    fn is_atomic(committed: u64, unknown: u64, holdings: &[Holdings]) -> bool {
+    fn is_atomic(committed_count: u64, unknown_count: u64, holdings: &[Holdings]) -> bool {
         let audit = Audit {
             holdings: holdings.to_vec(),
             ..Audit::default()
         };
-        check_atomicity(2, &reported_transfers(committed, unknown), audit).ok
+        check_atomicity(
+            2,
+            &reported_transfers(committed_count, unknown_count),
+            audit,
+        )
+        .ok
     }
 
     /// On account 7, clients saw `done` transfers commit, and do not know the outcome of `open`
@@ -467,13 +475,13 @@ mod tests {
 
     #[test]
     fn a_node_that_is_compared_with_no_other_is_named() {
-        let warning_for = |holdings: &[Holdings], unresponsive_nodes: &[NodeId], nodes| {
+        let warning_for = |holdings: &[Holdings], unresponsive_nodes: &[NodeId], node_count| {
             let audit = Audit {
                 holdings: holdings.to_vec(),
                 unresponsive_nodes: unresponsive_nodes.to_vec(),
                 ..Audit::default()
             };
-            audit.single_node_warning(nodes)
+            audit.single_node_warning(node_count)
         };
         let (node_1, node_2) = (node_holdings(1, 3, 0), node_holdings(2, 3, 0));
         let warning = warning_for(std::slice::from_ref(&node_2), &[], 2).expect("node 1 is gone");
@@ -513,7 +521,7 @@ mod tests {
             ("remove:2@1s", 2, true),
             ("remove:2@1s", 1, false),
         ] {
-            let majority = |members| usize::from(members) / 2 + 1;
+            let majority = |member_count| usize::from(member_count) / 2 + 1;
             let is_available = can_serve(&schedule(fault), 3, running_count, majority);
             assert_eq!(is_available, expected, "{fault}, {running_count} nodes run");
         }
@@ -560,7 +568,7 @@ mod tests {
             });
             let audit = Audit {
                 holdings: holdings.collect(),
-                participants: Some(2),
+                participant_count: Some(2),
                 ..Audit::default()
             };
             check_atomicity(3, &reported_transfers(4, 1), audit).ok

@@ -71,17 +71,20 @@ impl Batch {
     pub(crate) fn best_region_first(arguments: &[String]) -> anyhow::Result<Vec<String>> {
         let flags = parse_flags(arguments)?;
         let plan = &plan::build_plans(&flags, &[raft::Raft::NAME], &[], &[], 0)?[0];
-        let names = plan.links.region_names();
+        let region_names = plan.links.region_names();
         let mut region_items: Vec<_> = match &flags.nodes_at {
             Some(list) => list.split(',').map(str::to_owned).collect(),
             // A name also matches without its punctuation.
-            None => names.iter().map(|name| name.replace(',', "")).collect(),
+            None => region_names
+                .iter()
+                .map(|name| name.replace(',', ""))
+                .collect(),
         };
         let best_region = prediction::best_leader(plan).map(|best_region| best_region.region);
-        let index = names
+        let best_index = region_names
             .iter()
             .position(|name| Some(name) == best_region.as_ref());
-        region_items[..=index.unwrap_or(0)].rotate_right(1);
+        region_items[..=best_index.unwrap_or(0)].rotate_right(1);
         Ok(region_items)
     }
 
@@ -110,13 +113,13 @@ impl Batch {
         mut progress_prefix: impl FnMut() -> String,
     ) -> Report {
         let environment = environment_of(&self.plans, hosts);
-        let (parent, mut runs) = (clusters_dir(), Vec::new());
+        let (parent_dir, mut runs) = (clusters_dir(), Vec::new());
         for plan in &self.plans {
             let job = Job {
                 plan,
                 catalogue: self.catalogue,
                 hosts,
-                parent_dir: &parent,
+                parent_dir: &parent_dir,
             };
             let (run, error) = execute_job(&job).await;
             match error {

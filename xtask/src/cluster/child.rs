@@ -94,7 +94,7 @@ impl Child {
         Self::spawn(node, program, log)
     }
 
-    /// Starts a node of the cluster `name` on a remote machine, which already has its
+    /// Starts a node of the cluster `cluster_name` on a remote machine, which already has its
     /// configuration.
     ///
     /// # Errors
@@ -102,10 +102,10 @@ impl Child {
     pub(crate) async fn start_at(
         node: u16,
         host: &Arc<Host>,
-        name: &str,
+        cluster_name: &str,
         log: &Path,
     ) -> anyhow::Result<Self> {
-        let session = host.start_node(name, NodeId(node), log).await;
+        let session = host.start_node(cluster_name, NodeId(node), log).await;
         let session = session.with_context(|| format!("node {node} could not be started"))?;
         let (sender, messages) = duplex(4096);
         tokio::spawn(separate_log(session.stdout, sender, open_log(log)?));
@@ -179,12 +179,12 @@ impl Child {
     /// wait continues while the process uses CPU time.
     async fn read_first_line(&mut self, timeout: Duration) -> anyhow::Result<Option<String>> {
         let mut cpu_before = Duration::ZERO;
-        for periods in 1..=START_TIMEOUTS_MAX {
+        for timeout_count in 1..=START_TIMEOUTS_MAX {
             if let Ok(line) = time::timeout(timeout, self.stdout.next_line()).await {
                 return Ok(line?);
             }
             match self.usage().await {
-                Ok(usage) if periods == 1 || usage.cpu_time > cpu_before => {
+                Ok(usage) if timeout_count == 1 || usage.cpu_time > cpu_before => {
                     cpu_before = usage.cpu_time
                 }
                 _ => {
@@ -194,7 +194,7 @@ impl Child {
                     return Err(self.error_with_log(&description));
                 }
             }
-            let seconds = (periods * timeout).as_secs();
+            let seconds = (timeout_count * timeout).as_secs();
             crate::output::eshowln!("node {} is still starting after {seconds} s", self.node);
         }
         let seconds = (START_TIMEOUTS_MAX * timeout).as_secs();
@@ -268,11 +268,11 @@ impl Child {
         if let Some(host) = &self.host {
             return host.signal(signal, self.pid);
         }
-        let group = i32::try_from(self.pid)
+        let process_group = i32::try_from(self.pid)
             .ok()
             .and_then(Pid::from_raw)
             .ok_or_else(|| anyhow!("process {} cannot be named", self.pid))?;
-        kill_process_group(group, signal)
+        kill_process_group(process_group, signal)
             .with_context(|| format!("signalling node {} (process {})", self.node, self.pid))
     }
 
@@ -460,8 +460,8 @@ mod tests {
         time::pause();
         let advance_clock = async {
             for _ in 0..5 {
-                let before = cpu_time().await;
-                while cpu_time().await == before {
+                let cpu_before = cpu_time().await;
+                while cpu_time().await == cpu_before {
                     std::thread::sleep(Duration::from_millis(2));
                 }
                 time::advance(TIMEOUT).await;
@@ -531,13 +531,15 @@ mod tests {
         let pid = child.pid().expect("it runs here");
         drop(child);
         // The process is gone, or is a zombie until the runtime reaps it.
-        let exited = async {
+        let wait_for_exit = async {
             while fs::read_to_string(format!("/proc/{pid}/stat"))
                 .is_ok_and(|stat| !stat.contains(") Z "))
             {
                 tokio::task::yield_now().await;
             }
         };
-        time::timeout(TIMEOUT, exited).await.expect("it ends");
+        time::timeout(TIMEOUT, wait_for_exit)
+            .await
+            .expect("it ends");
     }
 }

@@ -80,16 +80,16 @@ impl Costs {
         lost_ballots.filter(|_| self.is_complete(older))
     }
 
-    /// The cost of each of `operations` since `older`.
-    pub(crate) fn per_operation(&self, older: &Self, operations: u64) -> PerOperation {
+    /// The cost of each of `operation_count` since `older`.
+    pub(crate) fn per_operation(&self, older: &Self, operation_count: u64) -> PerOperation {
         // Do not divide a subset of the nodes' costs by all operations.
-        if operations == 0 || !self.is_complete(older) {
+        if operation_count == 0 || !self.is_complete(older) {
             return PerOperation::default();
         }
         let deltas = self.deltas_since(older);
         let per_operation = |name: &str| {
             let count = deltas.get(name).copied().unwrap_or_default();
-            count as f64 / operations as f64
+            count as f64 / operation_count as f64
         };
         if deltas.is_empty() {
             // No node responded: the cost is unknown, not zero.
@@ -100,7 +100,7 @@ impl Costs {
         let cpu_time = self.usage.cpu_time.saturating_sub(older.usage.cpu_time);
         let cpu_us = match cpu_time.is_zero() || self.missing.usage || older.missing.usage {
             true => f64::NAN,
-            false => cpu_time.as_secs_f64() * 1e6 / operations as f64,
+            false => cpu_time.as_secs_f64() * 1e6 / operation_count as f64,
         };
         let mut costs = PerOperation::UNKNOWN;
         costs.messages = per_operation("messages");
@@ -120,12 +120,12 @@ impl Costs {
             let delta = counter_deltas(counters, older.nodes.get(node));
             delta.map(|(name, delta)| (name.clone(), delta)).collect()
         };
-        let busiest = self
+        let busiest_node_deltas = self
             .nodes
             .iter()
             .map(node_deltas)
             .max_by_key(|deltas| deltas.get("total_count").copied().unwrap_or_default());
-        busiest.map_or_else(Stages::default, |deltas| stages(&deltas))
+        busiest_node_deltas.map_or_else(Stages::default, |deltas| stages(&deltas))
     }
 }
 
@@ -156,21 +156,25 @@ fn counter_deltas<'a>(
 fn stages(counters: &Counters) -> Stages {
     let count = |name: &str| counters.get(name).copied().unwrap_or_default();
     let mean_us = |stage: &str| {
-        let samples = count(&format!("{stage}_count"));
-        if samples == 0 {
+        let sample_count = count(&format!("{stage}_count"));
+        if sample_count == 0 {
             return 0.0;
         }
-        count(&format!("{stage}_ns")) as f64 / samples as f64 / 1000.0
+        count(&format!("{stage}_ns")) as f64 / sample_count as f64 / 1000.0
     };
-    let (queue, sync, apply) = (mean_us("queue"), mean_us("sync"), mean_us("apply"));
-    let remainder = mean_us("total") - queue - sync - apply;
+    let (queue_us, sync_us, apply_us) = (mean_us("queue"), mean_us("sync"), mean_us("apply"));
+    let remainder_us = mean_us("total") - queue_us - sync_us - apply_us;
     Stages {
-        queue,
-        sync,
+        queue: queue_us,
+        sync: sync_us,
         // An operation can commit before this node's own sync finishes. The remainder is then not
         // network time.
-        network: if remainder < 0.0 { f64::NAN } else { remainder },
-        apply,
+        network: if remainder_us < 0.0 {
+            f64::NAN
+        } else {
+            remainder_us
+        },
+        apply: apply_us,
     }
 }
 

@@ -32,32 +32,35 @@ const TARGET_DIR_VARIABLE: &str = "CARGO_TARGET_DIR";
 
 /// The directory for all build output, measurements and charts.
 pub(crate) fn target_dir() -> PathBuf {
-    let (current_dir, tree) = current_dir_and_source_tree();
-    resolve_target_dir(&current_dir, &tree, env::var_os(TARGET_DIR_VARIABLE))
+    let (current_dir, source_tree) = current_dir_and_source_tree();
+    resolve_target_dir(&current_dir, &source_tree, env::var_os(TARGET_DIR_VARIABLE))
 }
 
 /// The source tree, if the tool is used there. An installed tool must not write into the source from which it was built.
 pub(crate) fn source_tree_in_use() -> Option<PathBuf> {
-    let (current_dir, tree) = current_dir_and_source_tree();
-    source_root().and(current_dir.starts_with(&tree).then_some(tree))
+    let (current_dir, source_tree) = current_dir_and_source_tree();
+    source_root().and(current_dir.starts_with(&source_tree).then_some(source_tree))
 }
 
 fn current_dir_and_source_tree() -> (PathBuf, PathBuf) {
     let current_dir = env::current_dir().unwrap_or_else(|_| PathBuf::from("."));
-    let tree = root_dir();
-    (current_dir, tree.canonicalize().unwrap_or(tree))
+    let source_tree = root_dir();
+    (
+        current_dir,
+        source_tree.canonicalize().unwrap_or(source_tree),
+    )
 }
 
 /// `configured_dir`, if it is set. Otherwise `target` in the source tree if the tool is
 /// [used there](source_tree_in_use), or else in the current directory.
 fn resolve_target_dir(
     current_dir: &Path,
-    tree: &Path,
+    source_tree: &Path,
     configured_dir: Option<OsString>,
 ) -> PathBuf {
     match configured_dir.filter(|directory| !directory.is_empty()) {
         Some(directory) => current_dir.join(directory),
-        None if current_dir.starts_with(tree) => tree.join("target"),
+        None if current_dir.starts_with(source_tree) => source_tree.join("target"),
         None => current_dir.join("target"),
     }
 }
@@ -79,15 +82,15 @@ pub(crate) fn create_dir(directory: &Path) -> anyhow::Result<()> {
     })
 }
 
-/// Checks that nodes can store their files under `parent`, including their logs if `durable`.
+/// Checks that nodes can store their files under `parent`, including their logs if `stores_logs`.
 ///
 /// # Errors
 /// A refusal that names the remedy.
-pub(super) fn check_storage(parent: &Path, durable: bool) -> anyhow::Result<()> {
+pub(super) fn check_storage(parent: &Path, stores_logs: bool) -> anyhow::Result<()> {
     create_dir(parent)?;
     let probe_result = TempDir::new(parent, "try").and_then(|directory| {
         check_mode_preserved(directory.path())?;
-        match durable {
+        match stores_logs {
             // Shared directories of virtual machines may not support this.
             true => File::open(directory.path())?
                 .sync_all()
@@ -204,14 +207,14 @@ fn format_utc(seconds: u64) -> String {
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let months_since_march = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * months_since_march + 2) / 5 + 1;
-    let (month, carry) = if months_since_march < 10 {
+    let (month, year_carry) = if months_since_march < 10 {
         (months_since_march + 3, 0)
     } else {
         (months_since_march - 9, 1)
     };
     format!(
         "{:04}-{month:02}-{day:02}T{:02}-{:02}-{:02}Z",
-        era * 400 + year_of_era + carry,
+        era * 400 + year_of_era + year_carry,
         second_of_day / 3600,
         second_of_day / 60 % 60,
         second_of_day % 60
@@ -256,10 +259,10 @@ mod tests {
         let parent = tempfile::tempdir().expect("a directory");
         let directory = parent.path().join("2026-12-24T21-11-05Z");
         for suffix in ["", "-2", "-3"] {
-            let created = create_unique_dir(&directory).expect("the parent is ours");
+            let created_dir = create_unique_dir(&directory).expect("the parent is ours");
             let name = format!("2026-12-24T21-11-05Z{suffix}");
-            assert_eq!(created, parent.path().join(name));
-            assert!(created.is_dir());
+            assert_eq!(created_dir, parent.path().join(name));
+            assert!(created_dir.is_dir());
         }
         assert!(create_unique_dir(&directory.join("no/parent")).is_err());
     }

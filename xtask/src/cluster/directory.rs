@@ -89,8 +89,8 @@ mod tests {
     #[test]
     fn directories_with_the_same_name_get_distinct_paths() {
         let parent = std::env::temp_dir();
-        let first = TempDir::new(&parent, "xtask-twin").expect("a directory");
-        let other = TempDir::new(&parent, "xtask-twin").expect("another");
-        assert_ne!(first.path(), other.path());
+        let first_dir = TempDir::new(&parent, "xtask-twin").expect("a directory");
+        let second_dir = TempDir::new(&parent, "xtask-twin").expect("another");
+        assert_ne!(first_dir.path(), second_dir.path());
     }
 }

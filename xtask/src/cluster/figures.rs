@@ -31,7 +31,7 @@ pub(super) struct Observations {
     /// Faults that were injected.
     pub(super) faults: Vec<model::FaultReport>,
     /// Election rounds while measuring, in a run without faults; none where they are unknown.
-    pub(super) elections: Option<u64>,
+    pub(super) election_count: Option<u64>,
     /// A warning if the leader was not on the same node as in other runs.
     pub(super) misplaced_leader_warning: Option<String>,
     /// How many cores the nodes used together once they were idle.
@@ -94,14 +94,16 @@ pub(super) fn build_run_report(
     costs_before: &Costs,
     costs_after: &Costs,
 ) -> model::Run {
-    let measured = records.recorder().measured();
-    let seconds = plan.window.measured.as_secs_f64();
-    let mut evidence = RunEvidence::of(&measured, plan.clients, plan.rate);
-    let rate_shortfall = plan.rate.and_then(|_| missed_rate(&measured, seconds));
+    let measurements = records.recorder().measured();
+    let measured_seconds = plan.window.measured.as_secs_f64();
+    let mut evidence = RunEvidence::of(&measurements, plan.client_count, plan.rate);
+    let rate_shortfall = plan
+        .rate
+        .and_then(|_| missed_rate(&measurements, measured_seconds));
     // With faults, operations pile up during the outage.
     let is_fault_free = plan.faults.faults.is_empty();
     evidence.rate = rate_shortfall.filter(|_| is_fault_free);
-    let counts = measured.counts;
+    let counts = measurements.counts;
     // Nodes on other machines do not share the cores of this one.
     evidence.load = plan
         .is_local()
@@ -109,9 +111,9 @@ pub(super) fn build_run_report(
     evidence.check.clone_from(&observations.check);
     let mut run = settings_only_run(plan, observations.contract);
     run.judge(&evidence);
-    let completed = (measured.throughput_ops * seconds).round() as u64;
+    let completed_count = (measurements.throughput_ops * measured_seconds).round() as u64;
     let contention = Contention {
-        completed,
+        completed: completed_count,
         retries: match observations.contract {
             Contract::Register if Baseline::named(&plan.name).is_none() => {
                 costs_after.lost_ballots(costs_before)
@@ -129,7 +131,7 @@ pub(super) fn build_run_report(
         run.invalidate(kind, reason);
     }
     let verdict = &mut run.verdict;
-    let livelocked = livelock.is_some();
+    let is_livelocked = livelock.is_some();
     verdict.reasons.extend(livelock);
     if let Some(timeout) = plan
         .election_timeout
@@ -139,11 +141,11 @@ pub(super) fn build_run_report(
             "lease: its length follows from an election timeout of {timeout:?}, which also delays a failover"
         ));
     }
-    match observations.elections {
+    match observations.election_count {
         Some(0) => {}
         Some(rounds) => verdict.reasons.push(format!(
             "elections: {rounds} while measuring, although no fault was injected; a leader was too slow for its election timeout{}",
-            if plan.groups > 1 { ", or leadership went to the preferred node" } else { "" }
+            if plan.group_count > 1 { ", or leadership went to the preferred node" } else { "" }
         )),
         None if is_fault_free && has_elections(plan, observations.contract) => verdict.reasons.push(
             "elections: not counted, of shards and of more than 100 groups; outages of leaders may be part of the figures".to_owned(),
@@ -173,9 +175,9 @@ pub(super) fn build_run_report(
             "rate: {achieved_rate:.0} of {target_rate:.0} operations per second finished, because of the faults or an overloaded system"
         ));
     }
-    if let Some(poll) = plan.idle_poll {
+    if let Some(poll_duration) = plan.idle_poll {
         verdict.reasons.push(format!(
-            "polling: each node stays awake for {poll:?} after a command, which counts as CPU time"
+            "polling: each node stays awake for {poll_duration:?} after a command, which counts as CPU time"
         ));
     }
     if plan.apply_apart {
@@ -187,7 +189,7 @@ pub(super) fn build_run_report(
             "delayed: operations wait {delay:?} to be batched with those of other clients"
         ));
     }
-    run.set_figures(measured);
+    run.set_figures(measurements);
     run.faults = with_planned_times(plan, observations.faults);
     run.check = observations.check;
     if !run.is_safe() {
@@ -195,7 +197,7 @@ pub(super) fn build_run_report(
         return run;
     }
     run.stages_us = costs_after.stages(costs_before);
-    run.per_operation = costs_after.per_operation(costs_before, completed);
+    run.per_operation = costs_after.per_operation(costs_before, completed_count);
     run.per_operation
         .set_retries(contention.retries_per_operation());
     // Zero means unknown: the process that did not report may have been the largest.
@@ -208,9 +210,9 @@ pub(super) fn build_run_report(
         .map(|cores| (cores * 1e4).round() / 1e4);
     run.longest_stall_ms = Some(contention.longest_stall.as_millis() as f64);
     // In an open loop the scheduler, not the cluster, decides which client gets an operation.
-    let fairness = records.breakdown().fairness(plan.clients);
+    let fairness = records.breakdown().fairness(plan.client_count);
     run.fairness = fairness.filter(|_| plan.rate.is_none());
-    run.livelocked = livelocked;
+    run.livelocked = is_livelocked;
     records.breakdown().fill(&mut run.sites);
     if observations.misplaced_leader_warning.is_none() {
         add_predictions(plan, &mut run.sites);
@@ -242,16 +244,18 @@ pub(super) fn too_few_clients_warning(run: &model::Run) -> Option<String> {
 
 fn add_predictions(plan: &Plan, sites: &mut [model::Site]) {
     for (site, planned_site) in sites.iter_mut().zip(&plan.sites) {
-        let predicted = predict(plan, planned_site);
-        site.predicted_read_us = predicted.map(|prediction| prediction.read.as_micros() as u64);
-        site.predicted_write_us = predicted.map(|prediction| prediction.write.as_micros() as u64);
+        let latency_prediction = predict(plan, planned_site);
+        site.predicted_read_us =
+            latency_prediction.map(|prediction| prediction.read.as_micros() as u64);
+        site.predicted_write_us =
+            latency_prediction.map(|prediction| prediction.write.as_micros() as u64);
     }
 }
 
 /// Whether the nodes of a run elect leaders.
 fn has_elections(plan: &Plan, contract: Contract) -> bool {
     contract == Contract::ReplicatedLog
-        || plan.shards.is_some()
+        || plan.shard_count.is_some()
         || plan.coordinator == flags::Coordinator::Replicated
 }
 
@@ -285,7 +289,7 @@ fn settings_only_run(plan: &Plan, contract: Contract) -> model::Run {
         flags::Coordinator::Together => None,
         other => Some(placed::Coordinator::from(other).word().to_owned()),
     };
-    run.clients = plan.clients;
+    run.clients = plan.client_count;
     run.mode = plan.rate.map_or(model::Loop::Closed, |_| model::Loop::Open);
     run.rate = plan.rate;
     run.payload = u32::try_from(plan.workload.payload).unwrap_or(u32::MAX);
@@ -299,11 +303,11 @@ fn settings_only_run(plan: &Plan, contract: Contract) -> model::Run {
     run.keys = plan.workload.keys;
     run.zipf = plan.workload.zipf;
     run.preloaded = plan.preloads_keys;
-    run.load.participants = plan.participants;
+    run.load.participants = plan.participant_count;
     run.load.site_keys = Some(plan.site_keys).filter(|share| *share > 0.0);
     // Transfers between nodes read nothing, whatever `--read-ratio` says.
     run.read_ratio = match contract {
-        Contract::AtomicCommit if plan.shards.is_none() => 0.0,
+        Contract::AtomicCommit if plan.shard_count.is_none() => 0.0,
         _ => plan.workload.read_ratio,
     };
     run.warmup_s = plan.window.warmup.as_secs_f64();
@@ -340,12 +344,12 @@ mod tests {
     }
 
     /// A run at 1,000 operations per second, of which one in four completes.
-    fn overloaded_run(plan: &Plan, elections: impl Into<Option<u64>>) -> model::Run {
+    fn overloaded_run(plan: &Plan, election_count: impl Into<Option<u64>>) -> model::Run {
         let operations = (0..1_000).map(|ms| match ms % 4 {
             0 => (ms, Outcome::Done, 999),
             _ => (ms, Outcome::Timeout, 1_000),
         });
-        run_of(plan, operations, elections)
+        run_of(plan, operations, election_count)
     }
 
     /// Regression test: with 1 MiB values a cluster did 3 operations per second, but 37 with a
@@ -368,22 +372,22 @@ mod tests {
     fn run_of(
         plan: &Plan,
         operations: impl Iterator<Item = (u64, Outcome, u64)>,
-        elections: impl Into<Option<u64>>,
+        election_count: impl Into<Option<u64>>,
     ) -> model::Run {
         let records = RecordShards::new(plan.window, false, 1);
         for (start_ms, outcome, latency_ms) in operations {
-            let intended = Duration::from_millis(start_ms);
-            records.issue(0, intended);
-            let pending = Begun {
+            let intended_start = Duration::from_millis(start_ms);
+            records.issue(0, intended_start);
+            let pending_operation = Begun {
                 client: 0,
-                intended,
-                started: intended,
+                intended: intended_start,
+                started: intended_start,
                 kind: Kind::Write,
                 operation: None,
             };
             records.end(
-                pending,
-                intended + Duration::from_millis(latency_ms),
+                pending_operation,
+                intended_start + Duration::from_millis(latency_ms),
                 outcome,
                 None,
             );
@@ -394,7 +398,7 @@ mod tests {
             missed_faults: Vec::new(),
             check: None,
             faults: Vec::new(),
-            elections: elections.into(),
+            election_count: election_count.into(),
             misplaced_leader_warning: None,
             idle_cores: None,
         };
@@ -438,13 +442,13 @@ mod tests {
     fn a_livelock_without_any_completed_operation_is_a_valid_result() {
         let plan = plan("--warmup 0 --duration 1 --clients 1");
         let run = |outcome| run_of(&plan, (0..100).map(|n| (10 * n, outcome, 10)), 0);
-        let livelocked = run(Outcome::Aborted);
-        assert!(livelocked.verdict.valid, "{:?}", livelocked.verdict);
-        assert!(livelocked.livelocked && livelocked.throughput_ops == 0.0);
+        let livelocked_run = run(Outcome::Aborted);
+        assert!(livelocked_run.verdict.valid, "{:?}", livelocked_run.verdict);
+        assert!(livelocked_run.livelocked && livelocked_run.throughput_ops == 0.0);
         assert_eq!(
             (
-                livelocked.longest_stall_ms,
-                livelocked.per_operation.retries
+                livelocked_run.longest_stall_ms,
+                livelocked_run.per_operation.retries
             ),
             (Some(1_000.0), None)
         );
@@ -455,8 +459,8 @@ mod tests {
     #[test]
     fn elections_that_no_fault_explains_are_shown() {
         let plan = plan("--warmup 0 --duration 1");
-        let has_reason = |elections: Option<u64>, expected| {
-            let reasons = overloaded_run(&plan, elections).verdict.reasons;
+        let has_reason = |election_count: Option<u64>, expected| {
+            let reasons = overloaded_run(&plan, election_count).verdict.reasons;
             reasons.iter().any(|reason| reason.starts_with(expected))
         };
         assert!(has_reason(Some(2), "elections: 2 while") && !has_reason(Some(0), "elections: "));

@@ -4,13 +4,13 @@ use crate::output::eshowln;
 use bench::report::model::Report;
 use std::{env, path::Path};
 
-/// Whether the command was given without any flag, and `parent` has no report yet.
-pub(super) fn should_show(parent: &Path) -> bool {
-    env::args_os().skip(1).eq(["cluster"]) && !has_report(parent)
+/// Whether the command was given without any flag, and `reports_dir` has no report yet.
+pub(super) fn should_show(reports_dir: &Path) -> bool {
+    env::args_os().skip(1).eq(["cluster"]) && !has_report(reports_dir)
 }
 
-fn has_report(parent: &Path) -> bool {
-    let directories = parent.read_dir().into_iter().flatten().flatten();
+fn has_report(reports_dir: &Path) -> bool {
+    let directories = reports_dir.read_dir().into_iter().flatten().flatten();
     directories
         .into_iter()
         .any(|directory| directory.path().join("report.json").exists())

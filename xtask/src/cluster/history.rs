@@ -35,11 +35,11 @@ const ABSENT_VALUE: &str = "-1";
 pub(super) fn assign_files(
     plans: &mut [Plan],
     file: &Path,
-    contract: impl Fn(&str) -> Contract,
+    contract_of: impl Fn(&str) -> Contract,
 ) -> anyhow::Result<()> {
     let has_history = |plan: &Plan| {
         Baseline::named(&plan.name).is_none()
-            && (contract(&plan.name) != Contract::AtomicCommit || plan.shards.is_some())
+            && (contract_of(&plan.name) != Contract::AtomicCommit || plan.shard_count.is_some())
     };
     let history_count = plans.iter().filter(|plan| has_history(plan)).count();
     if history_count == 0 {
@@ -51,7 +51,7 @@ pub(super) fn assign_files(
     let is_per_key = is_directory(file);
     let directory = file.parent().filter(|parent| *parent != Path::new(""));
     if is_per_key {
-        if plans.iter().any(|plan| plan.shards.is_some()) {
+        if plans.iter().any(|plan| plan.shard_count.is_some()) {
             return Err(refusal(
                 "--history: transactions span several keys, so name a file instead of a directory",
             ));
@@ -105,7 +105,7 @@ fn prepare_directory(directory: &Path) -> anyhow::Result<()> {
 fn check_writable(file: &Path) -> io::Result<()> {
     match fs::metadata(file) {
         // Opening and closing a pipe would end its reader.
-        Ok(existing) if !existing.is_file() => Ok(()),
+        Ok(metadata) if !metadata.is_file() => Ok(()),
         Ok(_) => File::options().append(true).open(file).map(drop),
         Err(_) => File::create_new(file).and_then(|_| fs::remove_file(file)),
     }
@@ -130,7 +130,7 @@ pub(super) fn export(plan: &Plan, records: &ClientRecords) -> anyhow::Result<()>
         return Ok(());
     };
     let history = records.history().unwrap_or_default();
-    let write_result = match plan.shards {
+    let write_result = match plan.shard_count {
         Some(_) => write_file(
             &transaction_calls(records.transactions().unwrap_or_default()),
             file,
@@ -201,8 +201,8 @@ struct Interner<'a>(BTreeMap<&'a [u8], usize>);
 
 impl<'a> Interner<'a> {
     fn intern(&mut self, bytes: &'a [u8]) -> usize {
-        let next = self.0.len();
-        *self.0.entry(bytes).or_insert(next)
+        let next_id = self.0.len();
+        *self.0.entry(bytes).or_insert(next_id)
     }
 }
 
@@ -219,19 +219,21 @@ fn calls_by_key(
     history: &[Entry],
     format_edn: fn(usize, Option<usize>) -> String,
 ) -> Vec<(usize, Call)> {
-    let (mut keys, mut values) = (Interner::default(), Interner::default());
+    let (mut key_interner, mut value_interner) = (Interner::default(), Interner::default());
     let mut calls = Vec::with_capacity(history.len());
     for entry in history {
         let (function, key, written_value) = match &entry.operation {
-            kv::Operation::Get { key } => ("read", keys.intern(key), None),
-            kv::Operation::Put { key, value } => {
-                ("write", keys.intern(key), Some(values.intern(value)))
-            }
+            kv::Operation::Get { key } => ("read", key_interner.intern(key), None),
+            kv::Operation::Put { key, value } => (
+                "write",
+                key_interner.intern(key),
+                Some(value_interner.intern(value)),
+            ),
             other => unreachable!("the load only reads and writes: {other:?}"),
         };
         let result = entry.outcome.as_ref().map(|outcome| match outcome {
             kv::Outcome::Value { version, value, .. } if *version != Version::ZERO => {
-                format_edn(key, Some(values.intern(value)))
+                format_edn(key, Some(value_interner.intern(value)))
             }
             _ => format_edn(key, written_value),
         });
@@ -276,7 +278,7 @@ fn edn_vector(elements: impl Iterator<Item = String>) -> String {
 }
 
 fn write_edn(calls: &[Call], out: &mut impl Write) -> io::Result<()> {
-    let end = calls
+    let end_time = calls
         .iter()
         .map(|call| {
             call.completion
@@ -291,8 +293,8 @@ fn write_edn(calls: &[Call], out: &mut impl Write) -> io::Result<()> {
     for (call_index, call) in calls.iter().enumerate() {
         events.push((call.invoked_at, Event::Invoke, call_index));
         events.push(match &call.completion {
-            Some((returned, _)) => (*returned, Event::Ok, call_index),
-            None => (end, Event::Info, call_index),
+            Some((completed_at, _)) => (*completed_at, Event::Ok, call_index),
+            None => (end_time, Event::Info, call_index),
         });
     }
     events.sort_unstable();
@@ -351,10 +353,10 @@ mod tests {
     #[test]
     fn a_client_continues_as_a_new_process_after_an_unknown_outcome() {
         let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
-        let read = |invoked, version, value| Entry {
+        let read = |invoked_ns, version, value| Entry {
             client: 7,
-            invoked: Time::from_nanos(invoked),
-            returned: Some(Time::from_nanos(invoked + 1)),
+            invoked: Time::from_nanos(invoked_ns),
+            returned: Some(Time::from_nanos(invoked_ns + 1)),
             operation: kv::Operation::Get { key: key.clone() },
             outcome: Some(kv::Outcome::Value {
                 position: 0,

@@ -13,12 +13,15 @@ impl Nodes {
     /// The leader or coordinator, from the first node that knows it. With several groups: the node that leads most.
     pub(crate) async fn leader(&self) -> Option<NodeId> {
         let leaders = self.leaders().await;
-        let mut groups_led = BTreeMap::<_, usize>::new();
+        let mut group_count_by_leader = BTreeMap::<_, usize>::new();
         for leader in leaders.into_values() {
-            *groups_led.entry(leader).or_default() += 1;
+            *group_count_by_leader.entry(leader).or_default() += 1;
         }
-        let busiest = groups_led.into_iter().rev().max_by_key(|(_, count)| *count);
-        busiest.map(|(leader, _)| leader)
+        let busiest_leader = group_count_by_leader
+            .into_iter()
+            .rev()
+            .max_by_key(|(_, count)| *count);
+        busiest_leader.map(|(leader, _)| leader)
     }
 
     /// The leader of each group, from the first node that knows it.
@@ -82,14 +85,18 @@ impl Nodes {
         let nodes: Vec<_> = (1..=node_count).map(NodeId).collect();
         let mut transfers = JoinSet::new();
         for group in group_ids(group_count) {
-            let operator = self.operator().group(group);
+            let group_client = self.operator().group(group);
             let (target, timeout) = (
                 preferred_leader(group, &nodes),
                 TRANSFER_TIMEOUT + self.slack(),
             );
             // A failed transfer is harmless: the group still has a leader.
-            transfers
-                .spawn(async move { operator.transfer_leadership(target, timeout).await.is_ok() });
+            transfers.spawn(async move {
+                group_client
+                    .transfer_leadership(target, timeout)
+                    .await
+                    .is_ok()
+            });
         }
         transfers.join_all().await;
         if group_count == 1 {
@@ -173,8 +180,8 @@ mod tests {
         assert_eq!(count_elections(3, &before, &after), Some(3));
         after.remove(&GroupId(2));
         assert_eq!(count_elections(3, &before, &after), None);
-        let unknown = ElectionRounds::new();
-        assert_eq!(count_elections(1, &unknown, &unknown), None);
+        let empty_rounds = ElectionRounds::new();
+        assert_eq!(count_elections(1, &empty_rounds, &empty_rounds), None);
     }
 
     #[test]

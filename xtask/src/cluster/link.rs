@@ -34,9 +34,9 @@ impl Links {
     /// # Errors
     /// A refusal when it cannot be read, or names a planet with too few sites.
     pub(crate) fn new(spec: Option<&str>, node_count: u16) -> anyhow::Result<Self> {
-        let mut links = vec![Vec::new(); node_count.into()];
+        let mut commands_by_node = vec![Vec::new(); node_count.into()];
         let mut regions = None;
-        let invalid = |reason: String| {
+        let invalid_link_error = |reason: String| {
             let spec = spec.unwrap_or_default();
             refusal(format!("invalid --link '{spec}': {reason}"))
         };
@@ -46,34 +46,34 @@ impl Links {
                 .map_or((part, ""), |(k, v)| (k.trim(), v.trim()));
             if key == "planet" {
                 if value != AWS5 {
-                    return Err(invalid(format!(
+                    return Err(invalid_link_error(format!(
                         "planet `{value}` is unknown; use aws5, or read other regions with \
                          --regions"
                     )));
                 }
-                add_delays(&mut links, regions.insert(Regions::aws5()))
-                    .map_err(|reason| invalid(format!("planet aws5 {reason}")))?;
+                add_delays(&mut commands_by_node, regions.insert(Regions::aws5()))
+                    .map_err(|reason| invalid_link_error(format!("planet aws5 {reason}")))?;
             } else if LINK_KEYS.contains(&key) {
-                for commands in &mut links {
+                for commands in &mut commands_by_node {
                     commands.push(format!("{key} {value}"));
                 }
             } else {
-                return Err(invalid(format!(
+                return Err(invalid_link_error(format!(
                     "`{part}` is not one of {}, planet=aws5",
                     LINK_KEYS.map(|key| format!("{key}=")).join(", ")
                 )));
             }
         }
-        add_default_mtu(&mut links);
+        add_default_mtu(&mut commands_by_node);
         // Validate durations and rates with the emulator's own parser.
         let validator = LinkControl::new(0);
-        for command in links.iter().flatten() {
+        for command in commands_by_node.iter().flatten() {
             validator
                 .command(command)
-                .map_err(|error| invalid(error.reason))?;
+                .map_err(|error| invalid_link_error(error.reason))?;
         }
         Ok(Self {
-            commands: links,
+            commands: commands_by_node,
             regions,
         })
     }
@@ -138,8 +138,8 @@ impl Links {
 
     /// The commands for a node when it starts; none for a node that joins later.
     pub(crate) fn commands_for(&self, node: NodeId) -> &[String] {
-        let links = self.commands.get(usize::from(node.0) - 1);
-        links.map_or(&[], Vec::as_slice)
+        let node_commands = self.commands.get(usize::from(node.0) - 1);
+        node_commands.map_or(&[], Vec::as_slice)
     }
 
     /// Whether no link is emulated.
@@ -175,8 +175,11 @@ pub(super) fn slack(round_trip: Duration) -> Duration {
 }
 
 /// Limits the packets of every node that has emulated links, unless `--link` sets an MTU.
-fn add_default_mtu(links: &mut [Vec<String>]) {
-    for commands in links.iter_mut().filter(|commands| !commands.is_empty()) {
+fn add_default_mtu(commands_by_node: &mut [Vec<String>]) {
+    for commands in commands_by_node
+        .iter_mut()
+        .filter(|commands| !commands.is_empty())
+    {
         if !commands.iter().any(|command| command.starts_with("mtu ")) {
             commands.push(DEFAULT_MTU_COMMAND.to_owned());
         }
@@ -190,19 +193,19 @@ fn split_jitter(value: &str) -> (&str, &str) {
 }
 
 /// Delays each direction between two nodes by half the round trip between their regions.
-fn add_delays(links: &mut [Vec<String>], regions: &Regions) -> Result<(), String> {
-    let (node_count, names) = (links.len(), regions.names());
-    if node_count > names.len() {
+fn add_delays(commands_by_node: &mut [Vec<String>], regions: &Regions) -> Result<(), String> {
+    let (node_count, region_names) = (commands_by_node.len(), regions.names());
+    if node_count > region_names.len() {
         return Err(format!(
             "has {} sites ({}) and no place for {node_count} nodes",
-            names.len(),
-            names.join(", ")
+            region_names.len(),
+            region_names.join(", ")
         ));
     }
-    for (node, commands) in links.iter_mut().enumerate() {
-        for other in (0..node_count).filter(|other| *other != node) {
-            let one_way_us = regions.round_trip(node, other).as_micros() / 2;
-            commands.push(format!("delay {} {one_way_us}us", other + 1));
+    for (node, commands) in commands_by_node.iter_mut().enumerate() {
+        for peer in (0..node_count).filter(|peer| *peer != node) {
+            let one_way_us = regions.round_trip(node, peer).as_micros() / 2;
+            commands.push(format!("delay {} {one_way_us}us", peer + 1));
         }
     }
     Ok(())
@@ -225,9 +228,9 @@ mod tests {
             let links = Links::new(Some(spec), 3).expect(spec);
             assert_eq!(links.delay_max(), Duration::from_millis(22), "{spec}");
         }
-        let jumbo = Links::new(Some("mtu=9000,bandwidth=1Gbit"), 3).expect("it is good");
+        let jumbo_links = Links::new(Some("mtu=9000,bandwidth=1Gbit"), 3).expect("it is good");
         assert_eq!(
-            jumbo.commands_for(NodeId(1)),
+            jumbo_links.commands_for(NodeId(1)),
             ["mtu 9000", "bandwidth 1Gbit"]
         );
         assert!(Links::new(None, 3).expect("none is good").is_unemulated());
@@ -246,7 +249,7 @@ mod tests {
 
     #[test]
     fn unsupported_link_is_rejected_in_one_line() {
-        for (spec, nodes, reason) in [
+        for (spec, node_count, reason) in [
             ("planet=aws5", 6, "has 5 sites"),
             ("planet=mars", 3, "planet `mars`"),
             ("cut=2", 3, "`cut=2` is not one of"),
@@ -255,7 +258,7 @@ mod tests {
             ("bandwidth=100", 3, "such as 100Mbit"),
             ("loss=200%", 3, "200%"),
         ] {
-            let error = Links::new(Some(spec), nodes).expect_err(spec);
+            let error = Links::new(Some(spec), node_count).expect_err(spec);
             assert!(error.is::<crate::exit_status::Refusal>());
             assert!(error.to_string().contains(reason), "{error}");
             assert_eq!(error.to_string().lines().count(), 1);

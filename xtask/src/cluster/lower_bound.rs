@@ -38,10 +38,10 @@ const SINGLE_PACKET_PAYLOAD_MAX: u32 = 1024;
 /// `echo`. A round trip between two nodes of the same machine is assumed to take as long. None without a
 /// valid run.
 pub(crate) fn echo_round_trip_us(runs: &[Run]) -> Option<f64> {
-    let echo = runs
+    let echo_run = runs
         .iter()
         .find(|run| run.algorithm == Baseline::Echo.name() && run.verdict.valid)?;
-    Some(echo.latency_us.p50 as f64)
+    Some(echo_run.latency_us.p50 as f64)
 }
 
 /// The lower bound of a run with one client, during which a sync took `sync_time`: the client's round trip, and
@@ -72,20 +72,20 @@ pub(crate) fn for_run(
     let Some(write_latencies_us) = run.writes_us else {
         return Ok(None);
     };
-    let nodes = u16::try_from(run.nodes).map_err(|error| error.to_string())?;
-    let Some(cost) = catalogue.cost(&run.algorithm, nodes)? else {
+    let node_count = u16::try_from(run.nodes).map_err(|error| error.to_string())?;
+    let Some(cost) = catalogue.cost(&run.algorithm, node_count)? else {
         return Ok(None);
     };
-    let syncs = match run.durability {
+    let sync_count = match run.durability {
         Durability::Fsync => cost.sequential_writes,
         Durability::Memory => 0,
     };
     let (round_trips, sync_us) = (1 + cost.delays / 2, sync_time.as_secs_f64() * 1e6);
-    let min_us = round_trips as f64 * round_trip_us + syncs as f64 * sync_us;
+    let min_us = round_trips as f64 * round_trip_us + sync_count as f64 * sync_us;
     Ok(Some(Floor {
         round_trips,
         round_trip_us,
-        syncs,
+        syncs: sync_count,
         sync_us,
         least_us: min_us,
         ratio: write_latencies_us.p50 as f64 / min_us,
@@ -114,10 +114,10 @@ impl SyncProbe {
     pub(crate) fn into_median(self) -> io::Result<Duration> {
         // If the disk failed, the worker has already exited and its result holds the error.
         let _ = self.stop_tx.send(());
-        let times = self.worker.join();
-        let mut times = times.map_err(|_| io::Error::other(PANIC_MESSAGE))??;
-        times.sort_unstable();
-        Ok(times[times.len() / 2])
+        let sync_times = self.worker.join();
+        let mut sync_times = sync_times.map_err(|_| io::Error::other(PANIC_MESSAGE))??;
+        sync_times.sort_unstable();
+        Ok(sync_times[sync_times.len() / 2])
     }
 }
 
@@ -149,10 +149,10 @@ impl ProbeFile {
     fn write(&self, block_index: usize) -> io::Result<usize> {
         let write_bytes = self.buffer.len() - BLOCK_BYTES;
         // Direct writes need that alignment.
-        let aligned =
+        let aligned_block =
             &self.buffer[self.buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES..][..write_bytes];
         let file = self.direct_file.as_ref().unwrap_or(&self.file);
-        file.write_at(aligned, (block_index * write_bytes) as u64)
+        file.write_at(aligned_block, (block_index * write_bytes) as u64)
     }
 }
 
@@ -171,29 +171,30 @@ pub(crate) fn disk_bandwidth(
         (0..log_count).map(|log_index| ProbeFile::create(&path(log_index), LARGE_WRITE_BYTES));
     let files = files.collect::<io::Result<Vec<_>>>()?;
     let started_at = Instant::now();
-    let fill = |probe: ProbeFile| {
-        let mut bytes = 0;
+    let write_until_deadline = |probe: ProbeFile| {
+        let mut written_bytes = 0;
         for block_index in (0..LARGE_WRITES_PER_FILE).cycle() {
-            bytes += probe.write(block_index)?;
+            written_bytes += probe.write(block_index)?;
             probe.file.sync()?;
             if started_at.elapsed() >= duration {
                 break;
             }
         }
         // Deleting the file takes time, too.
-        Ok((bytes, started_at.elapsed()))
+        Ok((written_bytes, started_at.elapsed()))
     };
     let write_results: io::Result<Vec<_>> = std::thread::scope(|scope| {
-        let spawn = |probe| scope.spawn(move || fill(probe));
+        let spawn = |probe| scope.spawn(move || write_until_deadline(probe));
         let writers: Vec<_> = files.into_iter().map(spawn).collect();
         let results = writers.into_iter().map(|writer| writer.join());
         results
             .map(|result| result.map_err(|_| io::Error::other(PANIC_MESSAGE))?)
             .collect()
     });
-    let (bytes, times): (Vec<usize>, Vec<Duration>) = write_results?.into_iter().unzip();
-    let elapsed = times.into_iter().max().unwrap_or(duration);
-    Ok(bytes.into_iter().sum::<usize>() as f64 / elapsed.as_secs_f64())
+    let (byte_counts, write_durations): (Vec<usize>, Vec<Duration>) =
+        write_results?.into_iter().unzip();
+    let elapsed = write_durations.into_iter().max().unwrap_or(duration);
+    Ok(byte_counts.into_iter().sum::<usize>() as f64 / elapsed.as_secs_f64())
 }
 
 /// Writes a block into preallocated space and syncs it, as a log does, until it is stopped; at least once.
@@ -204,15 +205,15 @@ fn time_syncs(path: &Path, stop_rx: &mpsc::Receiver<()>) -> io::Result<Vec<Durat
     });
     (0..BLOCK_COUNT).try_for_each(|block_index| write(block_index).map(drop))?;
     file.sync()?;
-    let mut times = Vec::new();
+    let mut sync_times = Vec::new();
     loop {
         let started_at = Instant::now();
-        write(times.len())?;
+        write(sync_times.len())?;
         file.sync()?;
-        times.push(started_at.elapsed());
+        sync_times.push(started_at.elapsed());
         match stop_rx.recv_timeout(SYNC_INTERVAL) {
             Err(mpsc::RecvTimeoutError::Timeout) => {}
-            Ok(()) | Err(mpsc::RecvTimeoutError::Disconnected) => return Ok(times),
+            Ok(()) | Err(mpsc::RecvTimeoutError::Disconnected) => return Ok(sync_times),
         }
     }
 }

@@ -63,7 +63,9 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     let timeout = plan.startup_timeout(nodes.slack()) + 4 * startup_duration;
     wait_until_serving(&load, &mut nodes, timeout).await?;
     if contract == Contract::ReplicatedLog {
-        nodes.spread_leaders(plan.groups, plan.nodes).await;
+        nodes
+            .spread_leaders(plan.group_count, plan.node_count)
+            .await;
     }
     load::trial(&load).await?;
     // An echo server keeps nothing that could be read.
@@ -86,9 +88,9 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     let mut load = Arc::into_inner(load).context("nobody else has the load yet")?;
     load.began = Instant::now();
     let load = Arc::new(load);
-    let mut clients = load::start(&load, clients)?;
-    if plan.checks_history && plan.shards.is_some() {
-        clients.spawn(load::observe(Arc::clone(&load), load.observer()?));
+    let mut client_tasks = load::start(&load, clients)?;
+    if plan.checks_history && plan.shard_count.is_some() {
+        client_tasks.spawn(load::observe(Arc::clone(&load), load.observer()?));
     }
     let injector = FaultInjector::new(plan, plan.links.clone(), job.catalogue);
     let WindowResults {
@@ -96,10 +98,10 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
         recoveries,
         costs_before,
         costs_after,
-        elections,
+        election_count,
         leader_warning,
     } = run_window(plan, &load, &mut nodes, injector).await?;
-    drain(&mut clients, &mut nodes, &injector).await?;
+    drain(&mut client_tasks, &mut nodes, &injector).await?;
     generators.collect(&load).await?;
     load.backlog.check()?;
     let is_machine_shared = had_neighbours || neighbours::any_running();
@@ -134,7 +136,7 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
         missed_faults,
         check,
         faults,
-        elections,
+        election_count,
         misplaced_leader_warning: leader_warning,
         idle_cores,
     };
@@ -161,14 +163,14 @@ async fn read_back(
     nodes: &Nodes,
 ) -> anyhow::Result<(Option<String>, Option<String>)> {
     let plan = job.plan;
-    if !plan.checks_history || (contract == Contract::AtomicCommit && plan.shards.is_none()) {
+    if !plan.checks_history || (contract == Contract::AtomicCommit && plan.shard_count.is_none()) {
         return Ok((None, None));
     }
     // Evaluate this before the reads below, which show the order of the changes but not when each
     // took effect.
     let unobserved_reason = load::unobserved(load);
     // A minority may be unresponsive, and each such node costs a timeout.
-    let unresponsive_allowance = u32::from(plan.nodes) / 2 * plan.window.timeout;
+    let unresponsive_allowance = u32::from(plan.node_count) / 2 * plan.window.timeout;
     let election_allowance = 3 * plan.election_timeout.unwrap_or_default();
     let timeout = READ_BACK_TIMEOUT + load.slack + election_allowance + unresponsive_allowance;
     let unread_keys = read_written(load, &plan.title(), timeout).await?;
@@ -176,13 +178,13 @@ async fn read_back(
     else {
         return Ok((unobserved_reason, None));
     };
-    let required_nodes = |members| audit::nodes_needed(plan, job.catalogue, members);
+    let required_node_count = |member_count| audit::nodes_needed(plan, job.catalogue, member_count);
     Ok(
         match audit::can_serve(
             &plan.faults,
-            plan.nodes,
+            plan.node_count,
             nodes.running_nodes().len(),
-            required_nodes,
+            required_node_count,
         ) {
             true => (Some(format!("unchecked: {unread_keys}")), None),
             false => {
@@ -234,7 +236,7 @@ async fn check_records(
     records: ClientRecords,
     unchecked_reason: Option<String>,
 ) -> anyhow::Result<CheckedRecords> {
-    let is_sharded = plan.shards.is_some();
+    let is_sharded = plan.shard_count.is_some();
     if contract == Contract::AtomicCommit && !is_sharded {
         let audit = match plan.checks_history {
             true => Some(audit::audit(nodes, plan).await),
@@ -242,9 +244,9 @@ async fn check_records(
         };
         let uncompared_warning = audit
             .as_ref()
-            .and_then(|audit| audit.single_node_warning(plan.nodes));
+            .and_then(|audit| audit.single_node_warning(plan.node_count));
         let check =
-            audit.map(|audit| audit::check_atomicity(plan.nodes, records.transfers(), audit));
+            audit.map(|audit| audit::check_atomicity(plan.node_count, records.transfers(), audit));
         return Ok(CheckedRecords {
             records,
             check,
@@ -267,12 +269,12 @@ async fn check_records(
 
 /// Preloads the keys, and shows progress.
 async fn preload_keys(load: &Arc<Load<Connections>>, title: &str) -> anyhow::Result<()> {
-    let keys = load.workload.keys;
-    let mut progress = Progress::new(format!("{title}, preloading keys"), keys, "keys");
+    let key_count = load.workload.keys;
+    let mut progress = Progress::new(format!("{title}, preloading keys"), key_count, "keys");
     let started_at = Instant::now();
     load::fill(load, &mut |keys_written| progress.at(keys_written, "")).await?;
     progress.end(&format!(
-        "{keys} keys written in {:.1} s, before anything is measured",
+        "{key_count} keys written in {:.1} s, before anything is measured",
         started_at.elapsed().as_secs_f64()
     ));
     Ok(())
@@ -336,7 +338,7 @@ struct WindowResults {
     costs_before: Costs,
     costs_after: Costs,
     /// Election rounds within the window; `None` if they are unknown or explained by faults.
-    elections: Option<u64>,
+    election_count: Option<u64>,
     /// A warning if the leader was not on the same node as in other runs.
     leader_warning: Option<String>,
 }
@@ -359,11 +361,11 @@ async fn run_window(
     let costs_before = nodes.costs().await;
     let is_fault_free = plan.faults.faults.is_empty();
     let rounds_before = match is_fault_free {
-        true => Some(nodes.election_rounds(plan.groups).await),
+        true => Some(nodes.election_rounds(plan.group_count).await),
         false => None,
     };
     let leader_warning = match load.contract {
-        Contract::ReplicatedLog if plan.groups == 1 => {
+        Contract::ReplicatedLog if plan.group_count == 1 => {
             leaders::misplaced_leader_warning(nodes.leader().await)
         }
         _ => None,
@@ -421,9 +423,9 @@ async fn run_window(
             let injected_at = load.now();
             load.outages.struck(event.fault_index, injected_at);
             if !has_delayed_effect {
-                if load.contract == Contract::AtomicCommit && plan.shards.is_none() {
+                if load.contract == Contract::AtomicCommit && plan.shard_count.is_none() {
                     let mut survivors = nodes.running_nodes();
-                    survivors.retain(|node| node.0 <= plan.nodes && !targets.contains(node));
+                    survivors.retain(|node| node.0 <= plan.node_count && !targets.contains(node));
                     watcher.watch_in_doubt(event.fault_index, injected_at, survivors);
                 }
                 watcher.on_fault(event.fault_index, injected_at, targets, &leaders);
@@ -436,10 +438,10 @@ async fn run_window(
     }
     monitor_until(load, nodes, &injector, &mut progress, window_end).await?;
     let costs_after = nodes.costs().await;
-    let elections = match rounds_before {
+    let election_count = match rounds_before {
         Some(rounds_before) => {
-            let rounds_after = nodes.election_rounds(plan.groups).await;
-            leaders::count_elections(plan.groups, &rounds_before, &rounds_after)
+            let rounds_after = nodes.election_rounds(plan.group_count).await;
+            leaders::count_elections(plan.group_count, &rounds_before, &rounds_after)
         }
         None => None,
     };
@@ -450,7 +452,7 @@ async fn run_window(
         recoveries: watcher.finish(),
         costs_before,
         costs_after,
-        elections,
+        election_count,
         leader_warning,
     })
 }
@@ -498,11 +500,11 @@ fn check_processes(nodes: &mut Nodes, injector: &FaultInjector) -> anyhow::Resul
 
 /// Waits until every operation in flight has completed or timed out.
 async fn drain(
-    clients: &mut JoinSet<()>,
+    client_tasks: &mut JoinSet<()>,
     nodes: &mut Nodes,
     injector: &FaultInjector,
 ) -> anyhow::Result<()> {
-    while let Some(result) = clients.join_next().await {
+    while let Some(result) = client_tasks.join_next().await {
         result.context("a client panicked")?;
         check_processes(nodes, injector)?;
     }

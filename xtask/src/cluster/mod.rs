@@ -97,22 +97,22 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
     crate::output::eshowln!("seed {seed}");
     let skipped_algorithms: Vec<_> = selected_algorithms
         .into_iter()
-        .filter(|n| !algorithms.contains(n))
+        .filter(|name| !algorithms.contains(name))
         .collect();
     if !skipped_algorithms.is_empty() {
-        let names = skipped_algorithms.join(", ");
-        crate::output::eshowln!("without {names}, which cannot be split like this");
+        let skipped_names = skipped_algorithms.join(", ");
+        crate::output::eshowln!("without {skipped_names}, which cannot be split like this");
     }
     let regions = plans.iter().map(|plan| plan.links.region_names());
     if let Some(names @ [_, ..]) = regions.max_by_key(|names| names.len()) {
         let placements = (1..).zip(names);
         let placements: Vec<_> = placements
-            .map(|(n, name)| format!("node {n} in {name}"))
+            .map(|(node, name)| format!("node {node} in {name}"))
             .collect();
         crate::output::eshowln!("regions: {}", placements.join(", "));
     }
     let shells = OpenShells::default();
-    let work = async {
+    let run_future = async {
         let hosts = Hosts::open(&host_specs, &flags.ssh, &shells).await?;
         let run_set = RunSet {
             flags,
@@ -123,7 +123,7 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
         run_all(&run_set, seed, &directory.path).await
     };
     // The shells remove directories and processes on other machines, after a Ctrl-C too.
-    signals.run_then(work, shells.clone().wait_for_exit())
+    signals.run_then(run_future, shells.clone().wait_for_exit())
 }
 
 /// Runs `cluster` with these flags and optionally the durable baseline, without a report. An
@@ -132,24 +132,24 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
 /// # Errors
 /// When the flags are wrong.
 pub(crate) async fn run_without_report(
-    line: &str,
+    flags_line: &str,
     with_baseline: bool,
     catalogue: Catalogue,
 ) -> anyhow::Result<Vec<Run>> {
-    let flags = ClusterFlags::parse_line(line)?;
+    let flags = ClusterFlags::parse_line(flags_line)?;
     let algorithms = catalogue.parse_list(&flags.algorithm)?;
     let baseline = with_baseline.then_some((Baseline::UnreplicatedSync.name(), Durability::Fsync));
     let seed = rand::random::<u32>().into();
     let mut plans = plan::build_plans(&flags, &algorithms, baseline.as_slice(), &[], seed)?;
     plans.iter_mut().for_each(|plan| plan.measures_idle = false);
-    let parent = clusters_dir();
+    let parent_dir = clusters_dir();
     let mut runs = Vec::new();
     for plan in &plans {
         let job = Job {
             plan,
             catalogue,
             hosts: &Hosts::default(),
-            parent_dir: &parent,
+            parent_dir: &parent_dir,
         };
         runs.push(execute_job(&job).await.0);
     }
@@ -218,12 +218,12 @@ struct RunSet<'a> {
 }
 
 impl<'a> RunSet<'a> {
-    fn job(&self, plan: &'a Plan, parent: &'a Path) -> Job<'a> {
+    fn job(&self, plan: &'a Plan, parent_dir: &'a Path) -> Job<'a> {
         Job {
             plan,
             catalogue: self.catalogue,
             hosts: self.hosts,
-            parent_dir: parent,
+            parent_dir,
         }
     }
 }
@@ -237,7 +237,7 @@ async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::R
         hosts,
         ..
     } = *run_set;
-    let parent = clusters_dir();
+    let parent_dir = clusters_dir();
     // Capture this first: the source tree may change during the runs.
     let environment = environment_of(plans, hosts);
     let build_report = |runs, searches| {
@@ -249,7 +249,7 @@ async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::R
         report.searches = searches;
         report
     };
-    let mut needs_first_look = first_look::should_show(&parent);
+    let mut needs_first_look = first_look::should_show(&parent_dir);
     let mut status = DONE;
     let (mut runs, mut sync_times, mut searches) = (Vec::new(), Vec::new(), Vec::new());
     // With one client nothing queues, so latency above the lower bound is the cost of our code.
@@ -266,8 +266,8 @@ async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::R
             first_look::show(&build_report(runs.clone(), Vec::new()));
             needs_first_look = false;
         }
-        let probe = has_lower_bounds.then(|| SyncProbe::start(&parent));
-        let job = run_set.job(plan, &parent);
+        let probe = has_lower_bounds.then(|| SyncProbe::start(&parent_dir));
+        let job = run_set.job(plan, &parent_dir);
         let (plan_runs, error) = match flags.search {
             // No rate is searched for a baseline.
             Some(latency_bound) if Baseline::named(&plan.name).is_none() => {
@@ -330,9 +330,9 @@ pub(crate) fn has_failed(run: &Run) -> bool {
 /// The environment of these runs, including the machines of their nodes.
 fn environment_of(plans: &[Plan], hosts: &Hosts) -> Environment {
     let max_processes = plans.iter().map(Plan::process_count).max();
-    let local_nodes = max_processes.filter(|_| hosts.is_local()).unwrap_or(0);
+    let local_node_count = max_processes.filter(|_| hosts.is_local()).unwrap_or(0);
     // The load generator is busy too.
-    let mut environment = environment(u32::from(local_nodes) + 1);
+    let mut environment = environment(u32::from(local_node_count) + 1);
     environment.hosts = hosts.machines();
     environment
 }
@@ -351,8 +351,8 @@ pub(crate) fn machine_warnings() -> Vec<String> {
 /// current directory may be in any repository, or if the source has changed since the build.
 pub(crate) fn environment(busy_processes: u32) -> Environment {
     let mut environment = Environment::here(&root_dir(), busy_processes);
-    let is_built_from = |source| program::is_cargo_checkout(source) || program::is_current();
-    let is_commit_known = directories::source_root().is_some_and(is_built_from);
+    let matches_build = |source| program::is_cargo_checkout(source) || program::is_current();
+    let is_commit_known = directories::source_root().is_some_and(matches_build);
     if !is_commit_known {
         environment.git = UNKNOWN.to_owned();
     }

@@ -73,12 +73,12 @@ mod tests {
             .stdin(Stdio::piped())
             .spawn()
             .expect("there is a shell");
-        let are_found = any_running();
-        let processes = command_lines_from_ps();
+        let has_neighbours = any_running();
+        let command_lines = command_lines_from_ps();
         drop(node.stdin.take());
         node.wait().expect("it ends");
-        assert!(are_found);
-        match processes {
+        assert!(has_neighbours);
+        match command_lines {
             Some(lines) => assert!(lines.iter().any(|line| supervisor_pid(line) == Some(1))),
             None => crate::output::showln!("skipped: ps is not installed"),
         }

@@ -58,7 +58,7 @@ pub(crate) struct Nodes {
     /// then.
     last_counters: BTreeMap<NodeId, Counters>,
     /// Nodes that exited unexpectedly, with the tail of their standard error.
-    crashed: BTreeMap<NodeId, String>,
+    crash_logs: BTreeMap<NodeId, String>,
     /// Paused processes, with the link commands to send when they resume.
     paused: BTreeMap<NodeId, Vec<String>>,
     directory: TempDir,
@@ -88,9 +88,13 @@ impl Nodes {
     ///
     /// # Errors
     /// When one does not start, with its own error.
-    pub(crate) async fn start(plan: &Plan, parent: &Path, hosts: &Hosts) -> anyhow::Result<Self> {
+    pub(crate) async fn start(
+        plan: &Plan,
+        parent_dir: &Path,
+        hosts: &Hosts,
+    ) -> anyhow::Result<Self> {
         crate::proc::raise_open_files_limit();
-        let directory = TempDir::new(parent, &plan.name)?;
+        let directory = TempDir::new(parent_dir, &plan.name)?;
         let cluster_name = format!("{}-{:x}", plan.name, rand::random::<u32>());
         let validity = CERTIFICATE_VALIDITY + 2 * plan.window.end();
         let cluster = ClusterId(rand::random());
@@ -104,7 +108,7 @@ impl Nodes {
             operator: None,
             retired_costs: Costs::default(),
             last_counters: BTreeMap::new(),
-            crashed: BTreeMap::new(),
+            crash_logs: BTreeMap::new(),
             paused: BTreeMap::new(),
             directory,
             hosts: hosts.clone(),
@@ -367,13 +371,13 @@ impl Nodes {
 
     /// Records the nodes that have exited unexpectedly.
     pub(crate) fn reap(&mut self) {
-        let (crashed, retired_costs) = (&mut self.crashed, &mut self.retired_costs);
+        let (crash_logs, retired_costs) = (&mut self.crash_logs, &mut self.retired_costs);
         let paused = &mut self.paused;
         self.children
             .retain(|node, child| match child.exit_description() {
                 None => true,
                 Some(exit_description) => {
-                    crashed.insert(*node, child.error_with_log(&exit_description).to_string());
+                    crash_logs.insert(*node, child.error_with_log(&exit_description).to_string());
                     paused.remove(node);
                     retired_costs.add_counters(*node, None);
                     retired_costs.add_usage(None);
@@ -383,13 +387,13 @@ impl Nodes {
     }
 
     /// Nodes that exited unexpectedly, with the tail of their standard error.
-    pub(crate) const fn crashed(&self) -> &BTreeMap<NodeId, String> {
-        &self.crashed
+    pub(crate) const fn crash_logs(&self) -> &BTreeMap<NodeId, String> {
+        &self.crash_logs
     }
 
     /// The tail of standard error of a node that exited unexpectedly.
     pub(crate) fn crash_log(&self, node: NodeId) -> Option<&str> {
-        self.crashed.get(&node).map(String::as_str)
+        self.crash_logs.get(&node).map(String::as_str)
     }
 
     /// Removes a process, and adds its usage and counters to the totals.
@@ -583,7 +587,7 @@ impl Nodes {
             operator: None,
             retired_costs: Costs::default(),
             last_counters: BTreeMap::new(),
-            crashed: BTreeMap::new(),
+            crash_logs: BTreeMap::new(),
             paused: BTreeMap::new(),
             directory: TempDir::new(&std::env::temp_dir(), "xtask-alone").expect("a directory"),
             hosts: Hosts::default(),

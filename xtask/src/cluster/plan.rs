@@ -52,16 +52,16 @@ pub(crate) struct Plan {
     /// Index of the repetition, from 0. Repetitions of different algorithms are interleaved.
     pub(crate) repetition: u32,
     /// Nodes that hold data, excluding those that only coordinate.
-    pub(crate) nodes: u16,
+    pub(crate) node_count: u16,
     /// Where the coordinator runs.
     pub(crate) coordinator: Coordinator,
     /// Replicated logs on each node.
-    pub(crate) groups: u32,
+    pub(crate) group_count: u32,
     /// The number of shards that take part in transactions. With `None`, the nodes are the
     /// participants.
-    pub(crate) shards: Option<u16>,
+    pub(crate) shard_count: Option<u16>,
     /// Concurrent clients.
-    pub(crate) clients: u32,
+    pub(crate) client_count: u32,
     /// The locations over which they are spread; empty if they have none.
     pub(crate) sites: Vec<Site>,
     /// The settings that this command sweeps over.
@@ -70,8 +70,8 @@ pub(crate) struct Plan {
     pub(crate) rate: Option<f64>,
     /// The operation mix.
     pub(crate) workload: Workload,
-    /// The number of nodes, or of keys on shards, that a transaction touches; `None` for `nodes`.
-    pub(crate) participants: Option<u16>,
+    /// The number of nodes, or of keys on shards, that a transaction touches; `None` for `node_count`.
+    pub(crate) participant_count: Option<u16>,
     /// The share of operations that use a key of their client's site.
     pub(crate) site_keys: f64,
     /// Warm-up, measurement time and client timeout.
@@ -88,8 +88,8 @@ pub(crate) struct Plan {
     pub(crate) snapshot_bytes: u64,
     /// The shortest election timeout; none when it follows the round trip.
     pub(crate) election_timeout: Option<Duration>,
-    /// Worker threads per node, as configured; see [`Plan::workers`].
-    pub(crate) workers: usize,
+    /// Worker threads per node, as configured; see [`Plan::worker_count`].
+    pub(crate) worker_count: usize,
     /// How long a node busy-polls before it sleeps, if at all.
     pub(crate) idle_poll: Option<Duration>,
     /// Whether commands are applied on a separate task.
@@ -113,7 +113,7 @@ pub(crate) struct Plan {
 impl Plan {
     /// Node processes.
     pub(crate) fn process_count(&self) -> u16 {
-        process_count(self.nodes, self.coordinator)
+        process_count(self.node_count, self.coordinator)
     }
 
     /// Whether the nodes run on this machine.
@@ -145,17 +145,17 @@ impl Plan {
     }
 
     /// The number of clients at the site with this index.
-    pub(crate) fn clients_at(&self, site: usize) -> u32 {
-        (self.clients - site as u32).div_ceil(self.sites.len() as u32)
+    pub(crate) fn clients_at(&self, site_index: usize) -> u32 {
+        (self.client_count - site_index as u32).div_ceil(self.sites.len() as u32)
     }
 
     /// Worker threads per node; zero means one per core. Local nodes share the machine's cores, and
     /// more threads than cores would only add wake-ups.
-    pub(crate) fn workers(&self) -> usize {
-        if self.workers == 0 && self.is_local() {
+    pub(crate) fn worker_count(&self) -> usize {
+        if self.worker_count == 0 && self.is_local() {
             return (cores() as usize / usize::from(self.process_count())).max(1);
         }
-        self.workers
+        self.worker_count
     }
 
     /// The same plan for nodes whose links have this slack.
@@ -177,38 +177,38 @@ impl Plan {
 
     /// How the data is split.
     pub(crate) fn split(&self) -> Split {
-        match (self.shards, self.groups) {
-            (Some(shards), _) => Split::Shards(shards.into()),
+        match (self.shard_count, self.group_count) {
+            (Some(shard_count), _) => Split::Shards(shard_count.into()),
             (None, 1) => Split::Whole,
-            (None, groups) => Split::Groups(groups),
+            (None, group_count) => Split::Groups(group_count),
         }
     }
 
     /// Its title in progress output.
     pub(crate) fn title(&self) -> String {
-        let mut name = match self.split() {
+        let mut title = match self.split() {
             Split::Whole => self.variant(),
             split => format!("{}, {split}", self.variant()),
         };
         for setting in &self.swept_settings {
             let value = match setting {
-                Setting::Nodes => self.nodes.to_string(),
+                Setting::Nodes => self.node_count.to_string(),
                 Setting::Proposers => self.sites.len().to_string(),
                 Setting::Keys => self.workload.keys.to_string(),
                 Setting::Zipf => self.workload.zipf.to_string(),
                 Setting::Payload => self.workload.payload.to_string(),
                 Setting::ReadRatio => self.workload.read_ratio.to_string(),
-                _ => self.clients.to_string(),
+                _ => self.client_count.to_string(),
             };
-            name.push_str(&format!(", {}: {value}", setting.label()));
+            title.push_str(&format!(", {}: {value}", setting.label()));
         }
         if let Some(rate) = self.rate {
             // A search tries many rates.
-            name.push_str(&format!(", {rate:.0} /s"));
+            title.push_str(&format!(", {rate:.0} /s"));
         }
         match self.repetition {
-            0 => name,
-            n => format!("{name} ({})", n + 1),
+            0 => title,
+            repetition => format!("{title} ({})", repetition + 1),
         }
     }
 }
@@ -220,35 +220,37 @@ impl Plan {
 pub(crate) fn splittable_algorithms(
     flags: &ClusterFlags,
     algorithms: &[&'static str],
-    contract: impl Fn(&str) -> Contract,
+    contract_of: impl Fn(&str) -> Contract,
 ) -> anyhow::Result<Vec<&'static str>> {
     let selection = (&*flags.algorithm, algorithms);
     match (flags.shards, flags.groups) {
-        (Some(shards), _) => {
-            let rule = format!("--shards {shards} is for {SHARDED}");
+        (Some(shard_count), _) => {
+            let rule = format!("--shards {shard_count} is for {SHARDED}");
             algorithms::filter_supported(&rule, selection, |name| name == SHARDED)
         }
         (None, 1) => Ok(algorithms.to_vec()),
-        (None, groups) => algorithms::filter_supporting_groups(groups, selection, contract),
+        (None, group_count) => {
+            algorithms::filter_supporting_groups(group_count, selection, contract_of)
+        }
     }
 }
 
 /// Checks that membership faults are used only with algorithms that support them.
 ///
 /// # Errors
-/// A refusal when another algorithm is in the list; `contract` returns an algorithm's contract.
+/// A refusal when another algorithm is in the list; `contract_of` returns an algorithm's contract.
 pub(crate) fn check_membership_faults(
     plans: &[Plan],
-    contract: impl Fn(&str) -> Contract,
+    contract_of: impl Fn(&str) -> Contract,
 ) -> anyhow::Result<()> {
     for plan in plans {
         // The members of shards are fixed too, but a member may come back with a new disk.
-        let mut changes = plan.faults.faults.iter().filter(|spec| match spec.fault {
-            Fault::Readmit(_) => plan.shards.is_none(),
+        let mut membership_faults = plan.faults.faults.iter().filter(|spec| match spec.fault {
+            Fault::Readmit(_) => plan.shard_count.is_none(),
             ref fault => fault.family() == FaultFamily::Membership,
         });
-        if let Some(spec) = changes.next()
-            && contract(&plan.name) != Contract::ReplicatedLog
+        if let Some(spec) = membership_faults.next()
+            && contract_of(&plan.name) != Contract::ReplicatedLog
         {
             return Err(refusal(format!(
                 "--fault '{spec}' is for replicated logs, such as raft and multipaxos; the members of {} are fixed",
@@ -281,15 +283,15 @@ pub(crate) fn validate(
     // Transfers between nodes read nothing, so one read ratio stands for all.
     plans.retain(|plan| {
         let has_reads =
-            catalogue.contract(&plan.name) != Contract::AtomicCommit || plan.shards.is_some();
+            catalogue.contract(&plan.name) != Contract::AtomicCommit || plan.shard_count.is_some();
         has_reads || plan.workload.read_ratio == flags.read_ratio[0]
     });
     Ok(())
 }
 
 /// Number of nodes, including those that only coordinate.
-pub(crate) fn process_count(nodes: u16, coordinator: Coordinator) -> u16 {
-    nodes + placed::Coordinator::from(coordinator).nodes()
+pub(crate) fn process_count(data_node_count: u16, coordinator: Coordinator) -> u16 {
+    data_node_count + placed::Coordinator::from(coordinator).nodes()
 }
 
 /// All runs for these flags: first the algorithms at each point of the sweep, then the baselines, and
@@ -308,7 +310,7 @@ pub(crate) fn build_plans(
     check_flags(flags, &variants)?;
     let regions = Table::read(flags)?;
     let node_counts = match (&flags.nodes, &regions) {
-        (Some(nodes), _) => nodes.to_vec(),
+        (Some(counts), _) => counts.to_vec(),
         (None, None) => vec![DEFAULT_NODES],
         (None, Some(regions)) => vec![node_count_for_regions(regions, flags.coordinator)?],
     };
@@ -323,10 +325,10 @@ pub(crate) fn build_plans(
     // Of all swept settings, only the payload and the number of clients matter to a baseline.
     let max_clients = flags.clients.iter().copied().max().unwrap_or(1);
     for payload in &flags.payload {
-        let matches = |plan: &&Plan| {
-            plan.workload.payload == *payload as usize && plan.clients == max_clients
+        let has_baseline_load = |plan: &&Plan| {
+            plan.workload.payload == *payload as usize && plan.client_count == max_clients
         };
-        if let Some(template) = templates.iter().find(matches) {
+        if let Some(template) = templates.iter().find(has_baseline_load) {
             let baseline_specs = baselines.iter();
             round_plans.extend(
                 baseline_specs.map(|(name, durability)| template.for_baseline(name, *durability)),
@@ -342,7 +344,7 @@ pub(crate) fn build_plans(
 
 /// The `--nodes` that put one process into each region.
 fn node_count_for_regions(regions: &Table, coordinator: Coordinator) -> anyhow::Result<u16> {
-    match u16::try_from(regions.nodes_max()) {
+    match u16::try_from(regions.node_count_max()) {
         Ok(count @ ..=31) => Ok(count.saturating_sub(process_count(0, coordinator)).max(1)),
         _ => Err(refusal(
             "--regions has more regions than a cluster can have nodes; choose some with --nodes-at",
@@ -351,8 +353,8 @@ fn node_count_for_regions(regions: &Table, coordinator: Coordinator) -> anyhow::
 }
 
 /// Whether `--election-timeout` applies to an algorithm.
-fn has_election_timeout(name: &str, shards: Option<u16>) -> bool {
-    shards.is_some() || placed::has_election_timeout(name)
+fn has_election_timeout(name: &str, shard_count: Option<u16>) -> bool {
+    shard_count.is_some() || placed::has_election_timeout(name)
 }
 
 /// Rejects flags that contradict each other.
@@ -426,12 +428,12 @@ fn check_data_placement(
     site_count: usize,
 ) -> anyhow::Result<()> {
     if let Some(count) = flags.participants
-        && count > point.nodes
+        && count > point.node_count
         && flags.shards.is_none()
     {
         return Err(refusal(format!(
             "--participants {count} needs as many nodes, but there are {}; raise --nodes",
-            point.nodes
+            point.node_count
         )));
     }
     if flags.site_keys > 0.0 && site_count == 0 {
@@ -439,7 +441,7 @@ fn check_data_placement(
             "--site-keys needs sites; add --clients-at, --proposers or --regions",
         ));
     }
-    if flags.site_keys > 0.0 && point.keys < site_count as u64 {
+    if flags.site_keys > 0.0 && point.key_count < site_count as u64 {
         return Err(refusal(format!(
             "--site-keys needs a key for each of the {site_count} sites; raise --keys"
         )));
@@ -456,7 +458,7 @@ fn build_template(
     seed: u64,
 ) -> anyhow::Result<Plan> {
     let measured_time = Duration::from_secs_f64(flags.duration);
-    let node_process_count = process_count(point.nodes, flags.coordinator);
+    let node_process_count = process_count(point.node_count, flags.coordinator);
     let faults = Schedule::new(&flags.fault, node_process_count, measured_time)?;
     if flags.durability == Durability::Memory && faults.restarts_nodes() {
         return Err(refusal(
@@ -479,22 +481,22 @@ fn build_template(
         links = links
             .with_regions(&regions.select(node_process_count, flags.clients_at.as_deref())?)?;
     }
-    let sites = match (point.proposers, flags.clients_at.as_deref()) {
+    let sites = match (point.proposer_count, flags.clients_at.as_deref()) {
         (Some(count), _) => sites::at_first_nodes(count, &links)?,
         (None, Some(list)) => sites::parse(list, &links)?,
         (None, None) if regions.is_some() => sites::parse("all", &links)?,
         (None, None) => Vec::new(),
     };
-    if (point.clients as usize) < sites.len() {
+    if (point.client_count as usize) < sites.len() {
         return Err(refusal(format!(
             "--clients {} is too few for {} sites; use more clients, or name fewer sites with --clients-at",
-            point.clients,
+            point.client_count,
             sites.len()
         )));
     }
     check_data_placement(flags, point, sites.len())?;
     let workload = Workload {
-        keys: point.keys,
+        keys: point.key_count,
         zipf: point.zipf,
         read_ratio: point.read_ratio,
         payload: point.payload as usize,
@@ -510,16 +512,18 @@ fn build_template(
         name: String::new(),
         options: Options::new(),
         repetition: 0,
-        nodes: point.nodes,
+        node_count: point.node_count,
         coordinator: flags.coordinator,
-        groups: flags.groups,
-        shards: flags.shards,
-        clients: point.clients,
+        group_count: flags.groups,
+        shard_count: flags.shards,
+        client_count: point.client_count,
         sites,
         swept_settings: sweep::swept_settings(flags),
         rate: flags.rate,
         workload,
-        participants: flags.participants.filter(|count| *count != point.nodes),
+        participant_count: flags
+            .participants
+            .filter(|count| *count != point.node_count),
         site_keys: flags.site_keys,
         window: Window {
             warmup: Duration::from_secs_f64(flags.warmup),
@@ -534,7 +538,7 @@ fn build_template(
         links,
         snapshot_bytes: flags.snapshot,
         election_timeout: flags.election_timeout,
-        workers: flags.workers,
+        worker_count: flags.workers,
         idle_poll: flags.idle_poll,
         apply_apart: flags.apply_apart,
         commit_delay: flags.commit_delay,
@@ -557,7 +561,7 @@ fn build_template(
 impl Plan {
     /// This template for one variant.
     fn for_variant(&self, variant: &Variant) -> Self {
-        let elects_leader = has_election_timeout(variant.algorithm, self.shards);
+        let elects_leader = has_election_timeout(variant.algorithm, self.shard_count);
         // Default timeouts stretch with the round trip, but a lease does not: on long links it would
         // expire before it is granted, and the run would measure ordinary reads.
         let lease_election_timeout = LEASE_ROUND_TRIPS * self.links.round_trip_max();
@@ -580,10 +584,10 @@ impl Plan {
         swept_settings.retain(|setting| *setting == Setting::Payload);
         Self {
             name: name.to_owned(),
-            nodes: 1,
+            node_count: 1,
             coordinator: Coordinator::Together,
-            groups: 1,
-            shards: None,
+            group_count: 1,
+            shard_count: None,
             sites: Vec::new(),
             swept_settings,
             election_timeout: None,

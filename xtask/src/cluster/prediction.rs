@@ -43,8 +43,12 @@ pub(super) fn best_leader(plan: &Plan) -> Option<BestLeader> {
             .sites
             .iter()
             .map(|site| Some(predict_with_leader(plan, site, leader)?.write));
-        let total: Option<Duration> = write_latencies.sum();
-        Some(total?.checked_div(plan.sites.len() as u32)?.as_micros() as u64)
+        let total_latency: Option<Duration> = write_latencies.sum();
+        Some(
+            total_latency?
+                .checked_div(plan.sites.len() as u32)?
+                .as_micros() as u64,
+        )
     };
     let regions = (1..).map(NodeId).zip(plan.links.region_names());
     let (leader, region) = regions.min_by_key(|(node, _)| mean_write_us(*node))?;
@@ -59,7 +63,7 @@ fn predict_with_leader(plan: &Plan, site: &Site, leader: NodeId) -> Option<Predi
     let option_value = |name: &str| plan.options.get(name).map(String::as_str);
     // A thrifty proposer does not choose its quorum by distance, and the phases of a sticky one
     // depend on which node wrote the key last.
-    let is_modelled = plan.groups == 1
+    let is_modelled = plan.group_count == 1
         && plan.faults.faults.is_empty()
         && option_value("thrifty").or(option_value("sticky")).is_none();
     if !is_modelled || site.round_trip_max().is_zero() || !plan.is_local() {
@@ -73,28 +77,30 @@ fn predict_with_leader(plan: &Plan, site: &Site, leader: NodeId) -> Option<Predi
     };
     let quorum_rtt = |node: NodeId, phase: &str, confirmed_peer: Option<NodeId>| {
         let quorum_size = option_value(phase).and_then(|quorum_size| quorum_size.parse().ok());
-        let quorum_size: usize = quorum_size.unwrap_or_else(|| majority(plan.nodes.into()));
+        let quorum_size: usize = quorum_size.unwrap_or_else(|| majority(plan.node_count.into()));
         let ack_delay = |peer| match confirmed_peer == Some(peer) {
             true => Duration::ZERO,
             false => round_trip(node, peer),
         };
-        let mut times: Vec<_> = (1..=plan.nodes).map(NodeId).map(ack_delay).collect();
-        times.sort_unstable();
-        times.get(quorum_size.checked_sub(1)?).copied()
+        let mut ack_delays: Vec<_> = (1..=plan.node_count).map(NodeId).map(ack_delay).collect();
+        ack_delays.sort_unstable();
+        ack_delays.get(quorum_size.checked_sub(1)?).copied()
     };
-    let nearest = site.nearest_node();
+    let nearest_node = site.nearest_node();
     match plan.name.as_str() {
         paxos::Paxos::NAME => {
-            let read = site.round_trip(nearest) + quorum_rtt(nearest, "phase1", None)?;
-            let write = read + quorum_rtt(nearest, "phase2", None)?;
+            let read = site.round_trip(nearest_node) + quorum_rtt(nearest_node, "phase1", None)?;
+            let write = read + quorum_rtt(nearest_node, "phase2", None)?;
             Some(Prediction { read, write })
         }
         raft::Raft::NAME | multipaxos::MultiPaxos::NAME => {
             let commit_latency = quorum_rtt(leader, "phase2", None)?;
             // A follower's request counts towards the quorum that confirms its read.
-            let reader = (option_value("reads") == Some("follower")).then_some(nearest);
+            let reader = (option_value("reads") == Some("follower")).then_some(nearest_node);
             let leader_rtt = match option_value("reads") {
-                Some("follower") => site.round_trip(nearest) + round_trip(nearest, leader),
+                Some("follower") => {
+                    site.round_trip(nearest_node) + round_trip(nearest_node, leader)
+                }
                 _ => site.round_trip(leader),
             };
             let read = match variant::uses_lease(&plan.options) {
@@ -115,23 +121,26 @@ mod tests {
 
     #[test]
     fn the_best_leader_depends_on_the_clients_and_not_on_the_order_of_regions() {
-        let best = |algorithm: &'static str, line: &str| {
+        let best_of = |algorithm: &'static str, line: &str| {
             let flags = ClusterFlags::parse_line(&format!("--regions aws5 {line}")).expect(line);
-            let best =
+            let leader =
                 best_leader(&build_plans(&flags, &[algorithm], &[], &[], 7).expect(line)[0])?;
-            Some((best.region, best.write_us, best.current_write_us))
+            Some((leader.region, leader.write_us, leader.current_write_us))
         };
-        assert_eq!(best("raft", ""), Some(("canada".into(), 175_200, 249_000)));
-        let reordered = "--nodes-at canada,sãopaulo,singapore,california,ireland";
         assert_eq!(
-            best("raft", reordered),
+            best_of("raft", ""),
+            Some(("canada".into(), 175_200, 249_000))
+        );
+        let reordered_flags = "--nodes-at canada,sãopaulo,singapore,california,ireland";
+        assert_eq!(
+            best_of("raft", reordered_flags),
             Some(("canada".into(), 175_200, 175_200))
         );
         assert_eq!(
-            best("multipaxos", "--clients-at singapore"),
+            best_of("multipaxos", "--clients-at singapore"),
             Some(("singapore".into(), 176_000, 312_000))
         );
-        assert_eq!(best("paxos", "").or(best("twophase", "")), None);
+        assert_eq!(best_of("paxos", "").or(best_of("twophase", "")), None);
     }
 
     #[test]
@@ -151,8 +160,8 @@ mod tests {
             let variants = variant::parse(variant, bench::algorithms::NAMES, Defaults::Drop);
             let plans = build_plans(&flags, &variants.expect(variant), &[], &[], 7).expect(variant);
             let predicted = predict(&plans[0], &plans[0].sites[0]);
-            let ms = predicted.map(|p| (p.read.as_millis(), p.write.as_millis()));
-            assert_eq!(ms, expected, "{variant}");
+            let latencies_ms = predicted.map(|p| (p.read.as_millis(), p.write.as_millis()));
+            assert_eq!(latencies_ms, expected, "{variant}");
         }
     }
 }

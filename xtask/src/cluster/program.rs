@@ -117,14 +117,15 @@ mod tests {
     #[test]
     fn a_rebuilt_program_is_not_started() {
         let directory = tempfile::tempdir().expect("a directory");
-        let [program, rebuilt] = ["program", "rebuilt"].map(|name| directory.path().join(name));
+        let [program, rebuilt_program] =
+            ["program", "rebuilt"].map(|name| directory.path().join(name));
         fs::write(&program, "old").expect("the test directory is writable");
-        fs::write(&rebuilt, "new").expect("the test directory is writable");
+        fs::write(&rebuilt_program, "new").expect("the test directory is writable");
         let first_build = OnceLock::new();
         for _ in 0..2 {
             ensure_unchanged(program.clone(), &first_build).expect("it is the same file");
         }
-        fs::rename(rebuilt, &program).expect("the test directory is writable");
+        fs::rename(rebuilt_program, &program).expect("the test directory is writable");
         let error = ensure_unchanged(program, &first_build).expect_err("it is another file");
         assert!(error.to_string().contains("was rebuilt"), "{error}");
     }

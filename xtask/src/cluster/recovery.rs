@@ -34,9 +34,9 @@ pub(crate) struct Sample {
 }
 
 impl Sample {
-    fn new(node: NodeId, time: Duration, group: GroupInspection) -> Self {
+    fn new(node: NodeId, received_at: Duration, group: GroupInspection) -> Self {
         Self {
-            received_at: time,
+            received_at,
             node,
             leader: group.leader,
             applied: group.applied.unwrap_or_default(),
@@ -152,9 +152,9 @@ impl Timeline {
 /// The latest of these times, or `None` if any is still missing.
 fn latest_time(
     timelines: &[&Timeline],
-    select: fn(&Timeline) -> Option<Duration>,
+    time_of: fn(&Timeline) -> Option<Duration>,
 ) -> Option<Duration> {
-    let times: Option<Vec<_>> = timelines.iter().map(|timeline| select(timeline)).collect();
+    let times: Option<Vec<_>> = timelines.iter().map(|timeline| time_of(timeline)).collect();
     times?.into_iter().max()
 }
 
@@ -276,13 +276,13 @@ impl RecoveryWatcher {
 
     /// Records that a fault's targets are back.
     pub(crate) fn on_targets_returned(&mut self, fault_index: usize) {
-        let time = self.started_at.elapsed();
+        let returned_at = self.started_at.elapsed();
         let mut state = lock(&self.state);
         let timelines = state
             .timelines
             .range_mut((fault_index, 0)..(fault_index + 1, 0));
         for (_, timeline) in timelines.filter(|(_, timeline)| !timeline.targets.is_empty()) {
-            timeline.catch_up_start = Some((time, None));
+            timeline.catch_up_start = Some((returned_at, None));
             timeline.lagging_targets.clone_from(&timeline.targets);
         }
         drop(state);
@@ -344,7 +344,7 @@ async fn poll_node(
         // recovery.
         is_idle = !has_open_phase;
         let text = operator.inspect(node, RESPONSE_TIMEOUT).await;
-        let time = started_at.elapsed();
+        let received_at = started_at.elapsed();
         let inspection = text
             .ok()
             .and_then(|text| serde_json::from_str::<Inspection>(&text).ok());
@@ -352,14 +352,14 @@ async fn poll_node(
         match inspection {
             None => last_response_at = None,
             Some(inspection) => {
-                if let Some(last_response_at) = last_response_at.replace(time) {
+                if let Some(last_response_at) = last_response_at.replace(received_at) {
                     state.max_poll_gap = state
                         .max_poll_gap
-                        .max(time.saturating_sub(last_response_at));
+                        .max(received_at.saturating_sub(last_response_at));
                 }
                 let groups = inspection.groups().into_iter();
                 let samples: BTreeMap<_, _> = groups
-                    .map(|group| (group.group, Sample::new(node, time, group)))
+                    .map(|group| (group.group, Sample::new(node, received_at, group)))
                     .collect();
                 for ((_, group), timeline) in &mut state.timelines {
                     if let Some(sample) = samples.get(group) {
@@ -452,8 +452,8 @@ mod tests {
         let mut timeline = timeline_after_fault();
         timeline.record_sample(sample(150, 3, Some(3), 7));
         let recovery = timeline.recovery(Some(ms(40)), ms(5)).expect("it was seen");
-        let parts = (recovery.detect_ms, recovery.elect_ms, recovery.commit_ms);
-        assert_eq!(parts, (Some(40.0), Some(0.0), Some(0.0)));
+        let phase_times_ms = (recovery.detect_ms, recovery.elect_ms, recovery.commit_ms);
+        assert_eq!(phase_times_ms, (Some(40.0), Some(0.0), Some(0.0)));
     }
 
     #[test]

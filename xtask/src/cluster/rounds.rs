@@ -6,7 +6,7 @@ use bench::{baseline::Baseline, report::flags_of};
 use consensus_core::Contract;
 use std::time::Duration;
 
-const ROUNDS: u32 = 5;
+const ROUND_COUNT: u32 = 5;
 const ROUND_WARMUP: Duration = Duration::from_millis(250);
 const ROUND_DURATION: Duration = Duration::from_millis(1_500);
 /// Any other flag may need longer runs: a fault has its time, and a slow link few operations.
@@ -20,17 +20,17 @@ pub(super) fn is_default(command: &str) -> bool {
 }
 
 /// Splits single runs into rounds. Baselines are not ranked, so they run only once, at the end.
-pub(super) fn split(mut plans: Vec<Plan>, contract: impl Fn(&str) -> Contract) -> Vec<Plan> {
+pub(super) fn split(mut plans: Vec<Plan>, contract_of: impl Fn(&str) -> Contract) -> Vec<Plan> {
     for plan in &mut plans {
         (plan.window.warmup, plan.window.measured) = (ROUND_WARMUP, ROUND_DURATION);
         // The warm-up is too short to touch every key, and Paxos pays more for an unknown one.
-        plan.preloads_keys = contract(&plan.name) != Contract::AtomicCommit;
+        plan.preloads_keys = contract_of(&plan.name) != Contract::AtomicCommit;
     }
     let (baseline_plans, algorithm_plans): (Vec<_>, Vec<_>) = plans
         .into_iter()
         .partition(|plan| Baseline::named(&plan.name).is_some());
-    let rounds = (0..ROUNDS).flat_map(|repetition| {
-        let is_last_round = repetition == ROUNDS - 1;
+    let rounds = (0..ROUND_COUNT).flat_map(|repetition| {
+        let is_last_round = repetition == ROUND_COUNT - 1;
         algorithm_plans.iter().map(move |plan| Plan {
             repetition,
             measures_idle: is_last_round,

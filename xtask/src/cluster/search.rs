@@ -45,9 +45,9 @@ struct Bisection {
 
 impl Bisection {
     /// Begins at half of the throughput of a closed loop.
-    fn below_ceiling(ceiling: f64) -> Self {
+    fn below_ceiling(closed_loop_rate: f64) -> Self {
         Self {
-            initial_rate: (ceiling / 2.0).max(1.0),
+            initial_rate: (closed_loop_rate / 2.0).max(1.0),
             highest_sustained_rate: None,
             lowest_failed_rate: None,
             remaining_steps: STEPS_MAX,
@@ -165,13 +165,13 @@ async fn search(
         error: None,
     };
     let SearchOutcome { runs, search, .. } = &mut outcome;
-    if let Err(aborted) = measure_all(plan, runs, search, measure).await {
+    if let Err(failure) = measure_all(plan, runs, search, measure).await {
         let AbortedRun {
             rate,
             window,
             rate_percent,
             error,
-        } = aborted;
+        } = failure;
         let plan = Plan {
             rate,
             window,
@@ -357,8 +357,8 @@ mod tests {
     }
 
     /// All rates that are tried for a system that holds up to `rate_limit`, and the result.
-    fn bisect(ceiling: f64, rate_limit: f64) -> (Vec<f64>, Option<f64>) {
-        let mut bisection = Bisection::below_ceiling(ceiling);
+    fn bisect(closed_loop_rate: f64, rate_limit: f64) -> (Vec<f64>, Option<f64>) {
+        let mut bisection = Bisection::below_ceiling(closed_loop_rate);
         let mut rates = Vec::new();
         while let Some(rate) = bisection.next_rate() {
             rates.push(rate);
@@ -369,13 +369,13 @@ mod tests {
 
     #[test]
     fn the_limit_is_found_from_below_and_from_above() {
-        for limit in [1_000.0, 7_000.0, 9_990.0, 14_000.0, 31_000.0] {
-            let (rates, max_rate) = bisect(20_000.0, limit);
+        for rate_limit in [1_000.0, 7_000.0, 9_990.0, 14_000.0, 31_000.0] {
+            let (rates, max_rate) = bisect(20_000.0, rate_limit);
             let max_rate = max_rate.expect("it was found");
             assert!(rates.len() <= STEPS_MAX, "{rates:?}");
             assert!(
-                max_rate <= limit && max_rate * CONVERGENCE_RATIO * 1.02 >= limit,
-                "{max_rate} of {limit}"
+                max_rate <= rate_limit && max_rate * CONVERGENCE_RATIO * 1.02 >= rate_limit,
+                "{max_rate} of {rate_limit}"
             );
         }
     }
@@ -497,7 +497,7 @@ mod tests {
     /// Searches a system that holds up to `rate_limit` in full-length runs, and any rate in short runs.
     /// Also returns the number of full-length runs.
     async fn search_with_rate_limit(rate_limit: f64) -> (SearchOutcome, usize) {
-        let full_length_runs = Cell::new(0);
+        let full_length_run_count = Cell::new(0);
         let measure = async |plan: Plan| {
             let mut run = valid_run();
             (run.rate, run.latency_us.p99) = (plan.rate, 900);
@@ -506,12 +506,12 @@ mod tests {
                 .filter(|_| plan.window.measured > STEP_DURATION_MAX)
             {
                 run.timeouts = u64::from(rate > rate_limit);
-                full_length_runs.set(full_length_runs.get() + 1);
+                full_length_run_count.set(full_length_run_count.get() + 1);
             }
             Ok(run)
         };
         let outcome = search_with(measure).await;
-        (outcome, full_length_runs.get())
+        (outcome, full_length_run_count.get())
     }
 
     /// A long run has a few timeouts that a short run misses.
@@ -527,16 +527,16 @@ mod tests {
             (0.3, 10),
             (0.01, 15),
         ] {
-            let limit = max_rate * share;
-            let (outcome, full_length_runs) = search_with_rate_limit(limit).await;
+            let rate_limit = max_rate * share;
+            let (outcome, full_length_run_count) = search_with_rate_limit(rate_limit).await;
             let rate = outcome.search.rate.expect("lower rates hold");
             assert!(
-                rate <= limit && rate * CONVERGENCE_RATIO * 1.02 >= limit,
-                "{rate} of {limit}"
+                rate <= rate_limit && rate * CONVERGENCE_RATIO * 1.02 >= rate_limit,
+                "{rate} of {rate_limit}"
             );
             assert!(
-                full_length_runs <= max_steps + RATE_PERCENTAGES.len(),
-                "{share}: {full_length_runs} runs"
+                full_length_run_count <= max_steps + RATE_PERCENTAGES.len(),
+                "{share}: {full_length_run_count} runs"
             );
             let shares: Vec<_> = outcome.runs.iter().map(|run| run.share).collect();
             assert_eq!(shares, [None, Some(100), Some(90), Some(70), Some(50)]);
@@ -549,15 +549,15 @@ mod tests {
 
     #[tokio::test]
     async fn aborted_search_reports_the_rate_that_held_as_a_lower_bound() {
-        let full_length_runs = Cell::new(0);
+        let full_length_run_count = Cell::new(0);
         let measure = async |plan: Plan| {
             let mut run = valid_run();
             (run.rate, run.latency_us.p99) = (plan.rate, 900);
             if plan.rate.is_some() && plan.window.measured > STEP_DURATION_MAX {
-                full_length_runs.set(full_length_runs.get() + 1);
-                run.timeouts = u64::from(full_length_runs.get() < 3);
+                full_length_run_count.set(full_length_run_count.get() + 1);
+                run.timeouts = u64::from(full_length_run_count.get() < 3);
             }
-            anyhow::ensure!(full_length_runs.get() < 4, "node 2 has ended");
+            anyhow::ensure!(full_length_run_count.get() < 4, "node 2 has ended");
             Ok(run)
         };
         let outcome = search_with(measure).await;
@@ -636,7 +636,7 @@ mod tests {
     #[tokio::test]
     async fn client_limited_rate_is_reported_as_a_lower_bound() {
         // The bound is 10 ms. At 4 ms, 64 clients complete 16,000 operations per second.
-        for (service_us, limit, is_capped) in [
+        for (service_us, rate_limit, is_capped) in [
             (4_000, 16_000.0, true),
             (4_000, 5_000.0, false),
             (8_000, 8_000.0, false),
@@ -644,9 +644,9 @@ mod tests {
             let measure = async |plan: Plan| {
                 let mut run = valid_run();
                 run.faults.clear();
-                (run.rate, run.clients, run.throughput_ops) = (plan.rate, 64, limit);
+                (run.rate, run.clients, run.throughput_ops) = (plan.rate, 64, rate_limit);
                 run.service_us.p50 = service_us;
-                run.latency_us.p99 = if plan.rate > Some(limit) {
+                run.latency_us.p99 = if plan.rate > Some(rate_limit) {
                     90_000
                 } else {
                     service_us

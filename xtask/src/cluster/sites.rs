@@ -21,13 +21,16 @@ pub(crate) struct Site {
 impl Site {
     /// The site in the region with this index, or beside the node with this index.
     fn at_index(index: usize, links: &Links) -> Self {
-        let nodes = 0..links.node_count();
+        let node_indices = 0..links.node_count();
         let name = match links.regions() {
             Some(regions) => regions.names()[index].clone(),
             None => format!("node {}", index + 1),
         };
-        let round_trips: Vec<_> = nodes.clone().map(|n| links.round_trip(index, n)).collect();
-        let nearest_index = nodes.min_by_key(|node| (*node != index, round_trips[*node]));
+        let round_trips: Vec<_> = node_indices
+            .clone()
+            .map(|node| links.round_trip(index, node))
+            .collect();
+        let nearest_index = node_indices.min_by_key(|node| (*node != index, round_trips[*node]));
         Self {
             name,
             nearest: nearest_index.unwrap_or_default() as u16 + 1,
@@ -96,11 +99,12 @@ pub(super) fn parse(list: &str, links: &Links) -> anyhow::Result<Vec<Site>> {
             .map(|index| Site::at_index(index, links))
             .collect());
     }
-    let invalid = |reason: String| refusal(format!("invalid --clients-at '{list}': {reason}"));
+    let invalid_list_error =
+        |reason: String| refusal(format!("invalid --clients-at '{list}': {reason}"));
     let find_region = |word: &str| links.regions()?.find(word);
     let find_node = |word: &str| {
-        let number: usize = word.trim_start_matches("node").trim().parse().ok()?;
-        number
+        let node_number: usize = word.trim_start_matches("node").trim().parse().ok()?;
+        node_number
             .checked_sub(1)
             .filter(|index| *index < links.node_count())
     };
@@ -108,7 +112,7 @@ pub(super) fn parse(list: &str, links: &Links) -> anyhow::Result<Vec<Site>> {
     for word in list.split(',').map(str::trim) {
         let Some(index) = find_region(word).or_else(|| find_node(word)) else {
             let node_range = format!("a node from 1 to {}", links.node_count());
-            return Err(invalid(match links.regions() {
+            return Err(invalid_list_error(match links.regions() {
                 None => format!("`{word}` is neither all nor {node_range}; names need --regions"),
                 Some(regions) => format!(
                     "`{word}` is neither {node_range} nor one of {}{}",
@@ -118,7 +122,7 @@ pub(super) fn parse(list: &str, links: &Links) -> anyhow::Result<Vec<Site>> {
             }));
         };
         if indices.contains(&index) {
-            return Err(invalid(format!("`{word}` is listed twice")));
+            return Err(invalid_list_error(format!("`{word}` is listed twice")));
         }
         indices.push(index);
     }
@@ -139,8 +143,8 @@ mod tests {
         let links = Links::new(link, 3).expect("it is valid");
         let sites = parse(list, &links).map_err(|error| error.to_string())?;
         let describe = |site: Site| {
-            let ms = site.round_trips.iter().map(Duration::as_millis).collect();
-            (site.name, site.nearest, ms)
+            let round_trips_ms = site.round_trips.iter().map(Duration::as_millis).collect();
+            (site.name, site.nearest, round_trips_ms)
         };
         Ok(sites.into_iter().map(describe).collect())
     }

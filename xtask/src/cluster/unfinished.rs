@@ -15,7 +15,7 @@ const FILE_NAME: &str = "unfinished.json";
 pub(super) struct PartialReport {
     path: PathBuf,
     /// How many runs the file has.
-    saved_runs: usize,
+    saved_run_count: usize,
 }
 
 impl PartialReport {
@@ -23,21 +23,21 @@ impl PartialReport {
         let path = directory.join(FILE_NAME);
         Self {
             path,
-            saved_runs: 0,
+            saved_run_count: 0,
         }
     }
 
     /// Replaces the file. A failure does not stop the measurement.
     pub(super) fn save(&mut self, report: &Report) {
         match report::write(&self.path, &report.to_json()) {
-            Ok(()) => self.saved_runs = report.runs.len(),
+            Ok(()) => self.saved_run_count = report.runs.len(),
             Err(error) => eshowln!("warning: {}", one_line(&error.into())),
         }
     }
 
     /// Removes the file once the full report is written.
     pub(super) fn remove(mut self) {
-        self.saved_runs = 0;
+        self.saved_run_count = 0;
         // Also remove the page that `report` may have built from it.
         for file in [&self.path, &self.path.with_extension("html")] {
             let _ = fs::remove_file(file);
@@ -47,10 +47,10 @@ impl PartialReport {
 
 impl Drop for PartialReport {
     fn drop(&mut self) {
-        let summary = match self.saved_runs {
+        let summary = match self.saved_run_count {
             0 => return,
             1 => "the run that had ended is kept".to_owned(),
-            saved_runs => format!("the {saved_runs} runs that had ended are kept"),
+            saved_run_count => format!("the {saved_run_count} runs that had ended are kept"),
         };
         let path = self.path.to_string_lossy();
         eshowln!("{summary}: cargo xtask report {}", quoted(&path));

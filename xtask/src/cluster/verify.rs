@@ -12,20 +12,24 @@ pub(crate) fn check_linearizable(
 ) -> Option<CheckReport> {
     let history = records.history()?;
     let verdict = match records.unreadable() {
-        Some(unreadable) => Err(unreadable),
+        Some(description) => Err(description),
         None => linearizable::check(history)
             // A lost write that was later overwritten shows only in the version numbers.
             .and_then(|report| linearizable::check_versions(history).map(|()| report))
             .map_err(|error| error.to_string()),
     };
-    let (operations, failure) = match verdict {
+    let (operation_count, failure) = match verdict {
         Err(violation) => (history.len(), Some((Failure::Violated, violation))),
         Ok(report) => (
             report.operations,
             unchecked_reason.map(|reason| (Failure::Inconclusive, reason)),
         ),
     };
-    Some(CheckReport::new("linearizable", operations as u64, failure))
+    Some(CheckReport::new(
+        "linearizable",
+        operation_count as u64,
+        failure,
+    ))
 }
 
 /// Checks a history of transactions on shards for strict serializability. None when none was recorded. `unchecked_reason` says

@@ -46,7 +46,7 @@ pub(crate) struct SimFlags {
     pub(crate) whole_node: bool,
 
     /// Plant an earlier bug of the node again, to see whether the seeds find it
-    #[arg(long, value_name = "BUG", requires = "whole_node", value_parser = planted_bug())]
+    #[arg(long, value_name = "BUG", requires = "whole_node", value_parser = planted_bug_parser())]
     pub(crate) plant: Option<NodeBug>,
 
     /// Fail if no seed reaches one of the situations that the output lists; needs some hundred seeds
@@ -95,7 +95,7 @@ pub(crate) struct SimFlags {
     pub(crate) json: bool,
 }
 
-fn planted_bug() -> impl TypedValueParser<Value = NodeBug> {
+fn planted_bug_parser() -> impl TypedValueParser<Value = NodeBug> {
     let bugs = || NodeBug::ALL.iter().copied();
     PossibleValuesParser::new(bugs().map(NodeBug::name))
         .try_map(move |name| bugs().find(|bug| bug.name() == name).ok_or("no such bug"))

@@ -82,7 +82,7 @@ impl ArmedFaults {
             return WriteOutcome::NoSpace;
         }
         match self.writes_until_full.as_mut() {
-            Some(remaining) if *remaining <= 1 => {
+            Some(remaining_count) if *remaining_count <= 1 => {
                 self.is_full = true;
                 self.writes_until_full = None;
                 // Like a real disk: writes some of the bytes, and fails for the rest.
@@ -92,8 +92,8 @@ impl ArmedFaults {
                     WriteOutcome::NoSpace
                 }
             }
-            Some(remaining) => {
-                *remaining -= 1;
+            Some(remaining_count) => {
+                *remaining_count -= 1;
                 WriteOutcome::Complete
             }
             None => WriteOutcome::Complete,
@@ -103,12 +103,12 @@ impl ArmedFaults {
     /// Whether this sync fails.
     fn next_sync_fails(&mut self) -> bool {
         match self.syncs_until_failure.as_mut() {
-            Some(remaining) if *remaining <= 1 => {
+            Some(remaining_count) if *remaining_count <= 1 => {
                 self.syncs_until_failure = None;
                 true
             }
-            Some(remaining) => {
-                *remaining -= 1;
+            Some(remaining_count) => {
+                *remaining_count -= 1;
                 false
             }
             None => false,
@@ -262,8 +262,11 @@ mod tests {
     #[test]
     fn invalid_command_is_named_and_changes_nothing() {
         let mut state = armed_with("slow 20ms");
-        for invalid in ["eio", "eio 0", "eio x", "slow 20", "burn", ""] {
-            assert!(state.apply_command(invalid).is_err(), "{invalid}");
+        for invalid_command in ["eio", "eio 0", "eio x", "slow 20", "burn", ""] {
+            assert!(
+                state.apply_command(invalid_command).is_err(),
+                "{invalid_command}"
+            );
         }
         assert_eq!(state.sync_delay, Duration::from_millis(20));
     }

@@ -19,7 +19,7 @@ fn command(index: usize, members: &[Addresses], data_dir: &Path) -> io::Result<C
         .map(|(index, member)| format!("m{index}=http://{}", member.peer))
         .collect();
     let local_member = &members[index];
-    let [client, peer] =
+    let [client_url, peer_url] =
         [local_member.client, local_member.peer].map(|address| format!("http://{address}"));
     let mut command = Command::new("etcd");
     command
@@ -27,10 +27,10 @@ fn command(index: usize, members: &[Addresses], data_dir: &Path) -> io::Result<C
         .arg("--data-dir")
         // Some versions insist on the permissions with which they create it.
         .arg(data_dir.join("etcd"))
-        .args(["--listen-client-urls", &client])
-        .args(["--advertise-client-urls", &client])
-        .args(["--listen-peer-urls", &peer])
-        .args(["--initial-advertise-peer-urls", &peer])
+        .args(["--listen-client-urls", &client_url])
+        .args(["--advertise-client-urls", &client_url])
+        .args(["--listen-peer-urls", &peer_url])
+        .args(["--initial-advertise-peer-urls", &peer_url])
         .args(["--initial-cluster", &initial_cluster.join(",")])
         .args(["--initial-cluster-state", "new"]);
     Ok(command)

@@ -30,7 +30,7 @@ pub(crate) fn run(flags: &PeersFlags, catalogue: Catalogue) -> anyhow::Result<u8
     systems.extend((has_protoc && has_etcd).then_some(&etcd::ETCD));
     systems.extend(has_zookeeper.then_some(&zookeeper::ZOOKEEPER));
     let mut signals = Handler::install()?;
-    let directory = match &flags.out {
+    let report_dir = match &flags.out {
         Some(_) if systems.is_empty() => {
             return Err(refusal(
                 "--out: the report compares our nodes with other servers: install `protoc` and `etcd`, \
@@ -62,13 +62,13 @@ pub(crate) fn run(flags: &PeersFlags, catalogue: Catalogue) -> anyhow::Result<u8
         crate::output::eshowln!("left out: ZooKeeper, which is not installed (Debian: zookeeper)");
     }
     if !systems.is_empty() {
-        let directory = directory.as_ref().map(|directory| &*directory.path);
+        let report_dir = report_dir.as_ref().map(|report_dir| &*report_dir.path);
         return real::run_comparison(
             signals,
             catalogue,
             &systems,
             &load_generator_path(has_protoc)?,
-            directory,
+            report_dir,
         );
     }
     Ok(DONE)

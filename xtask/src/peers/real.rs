@@ -65,7 +65,7 @@ pub(super) const BUSY_PROCESSES: u32 = 4;
 /// A client workload.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Load {
-    clients: u32,
+    client_count: u32,
     /// Total operations per second. Zero means a closed loop.
     rate: u32,
     /// Value size.
@@ -74,18 +74,18 @@ pub(super) struct Load {
 
 impl Load {
     /// A closed loop: each client sends its next operation when the previous one completes.
-    const fn closed_loop(clients: u32) -> Self {
+    const fn closed_loop(client_count: u32) -> Self {
         Self {
-            clients,
+            client_count,
             rate: 0,
             value_bytes: 256,
         }
     }
 
     pub(super) fn title(self) -> String {
-        let mut title = match self.clients {
+        let mut title = match self.client_count {
             1 => "1 client".to_owned(),
-            clients => format!("{clients} clients"),
+            client_count => format!("{client_count} clients"),
         };
         if self.rate > 0 {
             title.push_str(&format!(", {} /s", self.rate));
@@ -198,8 +198,8 @@ async fn measure(
 
 /// The bytes per second that the disk takes for each of the logs.
 async fn bandwidth_per_log() -> anyhow::Result<f64> {
-    let (parent, duration) = (cluster::clusters_dir(), Duration::from_secs(RUN_SECONDS));
-    let measure = move || cluster::disk_bandwidth(&parent, LOG_COUNT, duration);
+    let (parent_dir, duration) = (cluster::clusters_dir(), Duration::from_secs(RUN_SECONDS));
+    let measure = move || cluster::disk_bandwidth(&parent_dir, LOG_COUNT, duration);
     let total_bandwidth = tokio::task::spawn_blocking(measure).await?;
     Ok(total_bandwidth.context("measuring the disk's bandwidth")? / LOG_COUNT as f64)
 }
@@ -254,7 +254,7 @@ async fn generate_load(
     let (name, leader) = (servers.system.name, servers.wait_for_leader().await?);
     let output = Command::new(load_generator)
         .args([name, &leader.to_string(), &seconds.to_string()])
-        .args([load.value_bytes, load.clients, load.rate].map(|number| number.to_string()))
+        .args([load.value_bytes, load.client_count, load.rate].map(|number| number.to_string()))
         .args(servers.pids().map(|pid| pid.to_string()))
         .kill_on_drop(true)
         .output()
@@ -274,16 +274,16 @@ async fn generate_load(
 
 /// One run for each of [`OUR_RUN_TITLES`].
 async fn run_our_nodes(catalogue: Catalogue, load: Load) -> anyhow::Result<Vec<Run>> {
-    let mut line = format!(
+    let mut common_flags = format!(
         "--clients {} --duration {RUN_SECONDS} --warmup 0.7 --payload {}",
-        load.clients, load.value_bytes
+        load.client_count, load.value_bytes
     );
     if load.rate > 0 {
-        line.push_str(&format!(" --rate {}", load.rate));
+        common_flags.push_str(&format!(" --rate {}", load.rate));
     }
-    let inline_flags = format!("{line} --algorithm multipaxos,raft");
+    let inline_flags = format!("{common_flags} --algorithm multipaxos,raft");
     let mut runs = cluster::run_without_report(&inline_flags, true, catalogue).await?;
-    let apply_apart_flags = format!("{line} --algorithm raft --apply-apart");
+    let apply_apart_flags = format!("{common_flags} --algorithm raft --apply-apart");
     for mut run in cluster::run_without_report(&apply_apart_flags, false, catalogue).await? {
         // A report would otherwise take it for a repetition of the other Raft.
         run.options.insert("apply".to_owned(), "apart".to_owned());

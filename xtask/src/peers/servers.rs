@@ -56,16 +56,16 @@ pub(super) struct Servers {
 }
 
 impl Servers {
-    /// Starts the cluster with its data under `parent`.
+    /// Starts the cluster with its data under `parent_dir`.
     ///
     /// # Errors
     /// If a file cannot be written, or the program cannot be run.
-    pub(super) fn start(system: &'static System, parent: &Path) -> anyhow::Result<Self> {
+    pub(super) fn start(system: &'static System, parent_dir: &Path) -> anyhow::Result<Self> {
         let mut servers = Self {
             system,
             members: Vec::new(),
             addresses: free_addresses()?,
-            directory: parent.join(format!("{}-{}", system.name, std::process::id())),
+            directory: parent_dir.join(format!("{}-{}", system.name, std::process::id())),
         };
         for index in 0..MEMBER_COUNT {
             let data_dir = servers.directory.join(format!("m{index}"));
@@ -98,12 +98,12 @@ impl Servers {
         loop {
             let client_addresses = self.addresses.iter().map(|addresses| addresses.client);
             let roles: Option<Vec<_>> = client_addresses.map(self.system.role).collect();
-            if let Some(leader) = roles
+            if let Some(leader_index) = roles
                 .iter()
                 .flatten()
                 .position(|role| *role == Role::Leader)
             {
-                return Ok(self.addresses[leader].client);
+                return Ok(self.addresses[leader_index].client);
             }
             for (index, member) in self.members.iter_mut().enumerate() {
                 if let Some(status) = member.try_wait()? {
@@ -145,14 +145,14 @@ fn free_addresses() -> io::Result<Vec<Addresses>> {
         listeners.push(listener);
         address
     };
-    let member = |_| {
+    let member_addresses = |_| {
         Ok(Addresses {
             client: next_address()?,
             peer: next_address()?,
             election: next_address()?,
         })
     };
-    (0..MEMBER_COUNT).map(member).collect()
+    (0..MEMBER_COUNT).map(member_addresses).collect()
 }
 
 /// Sends a request, and reads until the server closes the connection.

@@ -25,9 +25,9 @@ pub(super) struct Figures {
 }
 
 impl Figures {
-    fn median(rounds: &[Self]) -> Self {
-        let median_of = |select: fn(&Self) -> f64| {
-            let values: Vec<f64> = rounds.iter().map(select).collect();
+    fn median(repetitions: &[Self]) -> Self {
+        let median_of = |figure_of: fn(&Self) -> f64| {
+            let values: Vec<f64> = repetitions.iter().map(figure_of).collect();
             // Skipping unknown values would bias the result.
             let are_known = values.iter().all(|value| !value.is_nan());
             median(&values).filter(|_| are_known).unwrap_or(f64::NAN)
@@ -41,16 +41,21 @@ impl Figures {
         }
     }
 
-    /// Formats the figures, each with its ratio to the best of `peers`, if there are any.
-    fn cells(&self, peers: &[Self]) -> [String; 5] {
+    /// Formats the figures, each with its ratio to the best of `peer_figures`, if there are any.
+    fn cells(&self, peer_figures: &[Self]) -> [String; 5] {
         let format_number = |number: f64, decimals: usize| match number.is_nan() {
             true => "–".to_owned(),
             false => format!("{number:.decimals$}"),
         };
-        let cell = |select: fn(&Self) -> f64, pick_better: fn(f64, f64) -> f64| {
-            let best = peers.iter().map(select).reduce(pick_better);
-            let ratio = best.map(|best| format!(" ({}×)", format_number(select(self) / best, 2)));
-            format_number(select(self), 0) + &ratio.unwrap_or_default()
+        let cell = |figure_of: fn(&Self) -> f64, pick_better: fn(f64, f64) -> f64| {
+            let best_peer_figure = peer_figures.iter().map(figure_of).reduce(pick_better);
+            let ratio = best_peer_figure.map(|best_peer_figure| {
+                format!(
+                    " ({}×)",
+                    format_number(figure_of(self) / best_peer_figure, 2)
+                )
+            });
+            format_number(figure_of(self), 0) + &ratio.unwrap_or_default()
         };
         [
             cell(|figures| figures.ops_per_second, f64::max),
@@ -67,9 +72,9 @@ type Cell = Result<Figures, String>;
 
 /// The medians of the repetitions. One invalid repetition invalidates the cell, because skipping it
 /// would bias the result.
-pub(super) fn median_of_repetitions(rounds: Vec<Cell>) -> Cell {
-    let valid_figures: Result<Vec<_>, _> = rounds.into_iter().collect();
-    valid_figures.map(|rounds| Figures::median(&rounds))
+pub(super) fn median_of_repetitions(repetitions: Vec<Cell>) -> Cell {
+    let valid_figures: Result<Vec<_>, _> = repetitions.into_iter().collect();
+    valid_figures.map(|repetitions| Figures::median(&repetitions))
 }
 
 /// The title of a system, and its result.
@@ -105,19 +110,19 @@ pub(super) fn render_table(rows: &[Row], profile: &str) -> String {
         let title = row.load.title();
         table.add_row([&title]);
         // An invalid peer may have been the best one, so then there are no ratios.
-        let peers: Result<Vec<_>, _> = row
+        let peer_figures: Result<Vec<_>, _> = row
             .peer_results
             .iter()
             .map(|(_, cell)| cell.clone())
             .collect();
-        for (results, peers) in [
+        for (results, peer_figures) in [
             (&row.peer_results, Vec::new()),
-            (&row.our_results, peers.unwrap_or_default()),
+            (&row.our_results, peer_figures.unwrap_or_default()),
         ] {
             for (name, cell) in results {
                 let mut cells = vec![format!("  {name}")];
                 match cell {
-                    Ok(figures) => cells.extend(figures.cells(&peers)),
+                    Ok(figures) => cells.extend(figures.cells(&peer_figures)),
                     Err(error) => {
                         notes.push_str(&format!("invalid: {name}, {title}: {error}\n"));
                         cells.push("invalid".to_owned());
@@ -328,18 +333,22 @@ mod tests {
         let mut starved_run = valid_run.clone();
         starved_run.verdict.valid = false;
         starved_run.verdict.reasons = vec!["starved: free clients sent late".to_owned()];
-        let median_with = |last: &Run| {
-            median_of_repetitions([&valid_run, &valid_run, last].map(figures_of).to_vec())
+        let median_with = |last_run: &Run| {
+            median_of_repetitions([&valid_run, &valid_run, last_run].map(figures_of).to_vec())
         };
         let rows = [1, 4].map(|load_index| {
-            let multipaxos = median_with(if load_index == 4 {
+            let multipaxos_cell = median_with(if load_index == 4 {
                 &starved_run
             } else {
                 &valid_run
             });
             row(
                 load_index,
-                vec![median_with(&valid_run), multipaxos, median_with(&valid_run)],
+                vec![
+                    median_with(&valid_run),
+                    multipaxos_cell,
+                    median_with(&valid_run),
+                ],
             )
         });
         let text = render_table(&rows, MEASURE_PROFILE);

@@ -30,8 +30,8 @@ fn command(index: usize, members: &[Addresses], data_dir: &Path) -> io::Result<C
                       admin.enableServer=false\n"
         .to_owned();
     for (id, member) in (1..).zip(members) {
-        let (peer, election, client) = (member.peer, member.election.port(), member.client);
-        config.push_str(&format!("server.{id}={peer}:{election};{client}\n"));
+        let (peer, election_port, client) = (member.peer, member.election.port(), member.client);
+        config.push_str(&format!("server.{id}={peer}:{election_port};{client}\n"));
     }
     fs::write(data_dir.join("zoo.cfg"), config)?;
     fs::write(data_dir.join("myid"), (index + 1).to_string())?;

@@ -62,9 +62,9 @@ pub(super) fn measure_transaction(protocol: &str, args: &[&str]) -> RowMeasureme
         _ => None,
     };
     figure_of(&Bill::default())?;
-    Some(for_each_cluster_size(|nodes| {
+    Some(for_each_cluster_size(|node_count| {
         let (has_separate_coordinator, votes) =
-            (*placement == "apart", vec![yes_vote(); nodes.into()]);
+            (*placement == "apart", vec![yes_vote(); node_count.into()]);
         let cost = if protocol == "twophase" {
             transaction_cost::<TwoPhase>(
                 twophase::Options::default(),

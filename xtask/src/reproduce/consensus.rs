@@ -25,16 +25,16 @@ const STREAM_COMMANDS: u32 = 2_000;
 
 /// One figure for each number of nodes.
 pub(super) fn for_each_cluster_size(
-    figure: impl Fn(u16) -> Result<f64, String>,
+    figure_for: impl Fn(u16) -> Result<f64, String>,
 ) -> Result<Vec<f64>, String> {
-    NODES.into_iter().map(figure).collect()
+    NODES.into_iter().map(figure_for).collect()
 }
 
-fn run_single_decree(nodes: u16, thrifty: bool) -> Result<Decision, String> {
+fn run_single_decree(node_count: u16, is_thrifty: bool) -> Result<Decision, String> {
     let laboratory = Laboratory {
-        nodes: nodes.into(),
+        nodes: node_count.into(),
         options: paxos::Options {
-            thrifty,
+            thrifty: is_thrifty,
             ..paxos::Options::default()
         },
         ..Laboratory::default()
@@ -51,9 +51,9 @@ pub(super) fn measure_paxos(args: &[&str]) -> RowMeasurement {
         ["writes"] => |decision| decision.asked.sequential_writes,
         _ => return None,
     };
-    let thrifty = args == ["thrifty"];
-    Some(for_each_cluster_size(|nodes| {
-        Ok(figure_of(run_single_decree(nodes, thrifty)?) as f64)
+    let is_thrifty = args == ["thrifty"];
+    Some(for_each_cluster_size(|node_count| {
+        Ok(figure_of(run_single_decree(node_count, is_thrifty)?) as f64)
     }))
 }
 
@@ -67,8 +67,8 @@ fn select_metric(cost: Cost, args: &[&str]) -> Option<u64> {
 }
 
 /// Messages per command, in a stream of commands.
-fn messages_per_command(messages: u64) -> f64 {
-    messages as f64 / f64::from(STREAM_COMMANDS)
+fn messages_per_command(message_count: u64) -> f64 {
+    message_count as f64 / f64::from(STREAM_COMMANDS)
 }
 
 pub(super) fn measure_multipaxos(args: &[&str]) -> RowMeasurement {
@@ -77,15 +77,15 @@ pub(super) fn measure_multipaxos(args: &[&str]) -> RowMeasurement {
         ..multipaxos::Options::default()
     };
     if args == ["stream"] {
-        return Some(for_each_cluster_size(|nodes| {
+        return Some(for_each_cluster_size(|node_count| {
             let counts =
-                VirtualTime::<MultiPaxos, LogLoad>::stream(nodes, &options, STREAM_COMMANDS)?;
+                VirtualTime::<MultiPaxos, LogLoad>::stream(node_count, &options, STREAM_COMMANDS)?;
             Ok(messages_per_command(counts.messages))
         }));
     }
     select_metric(Cost::default(), args)?;
-    Some(for_each_cluster_size(|nodes| {
-        let cost = cost::of::<MultiPaxos, LogLoad>(nodes, &options)?;
+    Some(for_each_cluster_size(|node_count| {
+        let cost = cost::of::<MultiPaxos, LogLoad>(node_count, &options)?;
         Ok(select_metric(cost, args).unwrap_or_default() as f64)
     }))
 }
@@ -95,8 +95,8 @@ pub(super) fn measure_raft(args: &[&str]) -> RowMeasurement {
         parallel_write: args != ["writes", "first"],
         ..raft::Options::default()
     };
-    let streamed_messages_per_command = |nodes| {
-        let counts = VirtualTime::<Raft, LogLoad>::stream(nodes, &options, STREAM_COMMANDS)?;
+    let streamed_messages_per_command = |node_count| {
+        let counts = VirtualTime::<Raft, LogLoad>::stream(node_count, &options, STREAM_COMMANDS)?;
         Ok(messages_per_command(counts.messages))
     };
     match args {
@@ -105,15 +105,15 @@ pub(super) fn measure_raft(args: &[&str]) -> RowMeasurement {
         ["stream"] => return Some(for_each_cluster_size(streamed_messages_per_command)),
         // The leader sends or receives every message. Add the client's two.
         ["leader"] => {
-            return Some(for_each_cluster_size(|nodes| {
-                Ok(streamed_messages_per_command(nodes)? + 2.0)
+            return Some(for_each_cluster_size(|node_count| {
+                Ok(streamed_messages_per_command(node_count)? + 2.0)
             }));
         }
         _ => {}
     }
     select_metric(Cost::default(), args)?;
-    Some(for_each_cluster_size(|nodes| {
-        let cost = cost::of::<Raft, LogLoad>(nodes, &options)?;
+    Some(for_each_cluster_size(|node_count| {
+        let cost = cost::of::<Raft, LogLoad>(node_count, &options)?;
         Ok(select_metric(cost, args).unwrap_or_default() as f64)
     }))
 }
@@ -124,8 +124,8 @@ fn measure_election(pre_vote: bool, metric: &str) -> RowMeasurement {
         "messages" => |(_, messages)| messages,
         _ => return None,
     };
-    Some(for_each_cluster_size(|nodes| {
-        Ok(figure_of(election::cost(nodes, pre_vote)?) as f64)
+    Some(for_each_cluster_size(|node_count| {
+        Ok(figure_of(election::cost(node_count, pre_vote)?) as f64)
     }))
 }
 

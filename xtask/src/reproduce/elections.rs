@@ -50,18 +50,21 @@ pub(super) fn measure_outages(args: &[&str]) -> RowMeasurement {
 
 /// `SERVERS ALIVE SHARE`: the predicted and the measured probability of a split vote.
 pub(super) fn measure_split_votes(args: &[&str]) -> RowMeasurement {
-    let [server_count, alive_count, share] = args else {
+    let [server_count, alive_count, delay_fraction] = args else {
         return None;
     };
-    let (server_count, alive_count, share) =
-        (parse(server_count)?, parse(alive_count)?, parse(share)?);
+    let (server_count, alive_count, delay_fraction) = (
+        parse(server_count)?,
+        parse(alive_count)?,
+        parse(delay_fraction)?,
+    );
     let split_count = (0..SPLIT_VOTE_SAMPLES)
-        .map(|seed| splits(server_count, alive_count, share, seed).map(u32::from))
+        .map(|seed| splits(server_count, alive_count, delay_fraction, seed).map(u32::from))
         .sum::<Result<u32, String>>();
     Some(split_count.map(|split_count| {
         let simulated_probability = f64::from(split_count) / SPLIT_VOTE_SAMPLES as f64;
         vec![
-            split_probability(server_count, alive_count, share),
+            split_probability(server_count, alive_count, delay_fraction),
             simulated_probability,
         ]
     }))

@@ -78,6 +78,10 @@ fn figures(verdict: Verdict, timeout: Duration) -> Vec<f64> {
     let seconds_to_progress = verdict
         .progress
         .map_or(f64::INFINITY, |time| time.as_secs_f64());
-    let timeouts = seconds_to_progress / timeout.as_secs_f64();
-    vec![timeouts, seconds_to_progress * 1e3, verdict.epochs as f64]
+    let timeouts_to_progress = seconds_to_progress / timeout.as_secs_f64();
+    vec![
+        timeouts_to_progress,
+        seconds_to_progress * 1e3,
+        verdict.epochs as f64,
+    ]
 }

@@ -17,16 +17,16 @@ pub(super) fn measure_duels(args: &[&str]) -> RowMeasurement {
     let policy = *POLICIES
         .iter()
         .find(|candidate| candidate.name == *policy)?;
-    let figure_for = |proposers| {
-        let (mut undecided_count, mut attempts) = (0, 0);
+    let figure_for = |proposer_count| {
+        let (mut undecided_count, mut attempt_count) = (0, 0);
         for seed in 0..DUELS_PER_FIGURE {
-            let verdict = run_duel(policy, proposers, CUTOFF_DELAYS, seed)?;
+            let verdict = run_duel(policy, proposer_count, CUTOFF_DELAYS, seed)?;
             undecided_count += u64::from(verdict.decided.is_none());
-            attempts += verdict.attempts;
+            attempt_count += verdict.attempts;
         }
         Ok(match *metric {
             "undecided" => 100.0 * undecided_count as f64 / DUELS_PER_FIGURE as f64,
-            _ => attempts as f64 / DUELS_PER_FIGURE as f64,
+            _ => attempt_count as f64 / DUELS_PER_FIGURE as f64,
         })
     };
     Some([2, 3, 5, 7].into_iter().map(figure_for).collect())
@@ -42,8 +42,9 @@ pub(super) fn measure_staged_duel(args: &[&str]) -> RowMeasurement {
     };
     Some(
         staged(5, &start_times, delay * 2_000).map(|(decided_at, _)| {
-            let delays = decided_at.map(|time| time.as_secs_f64() / delay.as_secs_f64());
-            vec![delays.unwrap_or(f64::INFINITY)]
+            let delays_to_decision =
+                decided_at.map(|time| time.as_secs_f64() / delay.as_secs_f64());
+            vec![delays_to_decision.unwrap_or(f64::INFINITY)]
         }),
     )
 }

@@ -85,8 +85,8 @@ pub(crate) fn command(flags: &ReproduceFlags) -> anyhow::Result<u8> {
     }
     let (page, failed_rows) = render_page(&flags.only)?;
     crate::output::show!("{page}");
-    if let Some(tree) = source_tree_in_use().filter(|_| flags.only.is_empty()) {
-        let file = tree.join(PAGE_PATH);
+    if let Some(source_tree) = source_tree_in_use().filter(|_| flags.only.is_empty()) {
+        let file = source_tree.join(PAGE_PATH);
         bench::report::write(&file, &page).map_err(refused)?;
         crate::output::eshowln!("wrote {}", file.display());
     }
@@ -119,13 +119,15 @@ fn measure_rows(tables: &[Table]) -> SortedMap<&str, MeasurementResult> {
         Mutex::new(pending_measurements),
         Mutex::new(SortedMap::new()),
     );
-    let work = || {
+    let measure_pending = || {
         loop {
-            let next = pending_measurements
+            let next_measurement = pending_measurements
                 .lock()
                 .expect("no worker panics with the lock")
                 .pop();
-            let Some(measurement) = next else { return };
+            let Some(measurement) = next_measurement else {
+                return;
+            };
             let result = measure::measure(measurement);
             let mut results = results.lock().expect("no worker panics with the lock");
             results.insert(measurement, result);
@@ -133,7 +135,7 @@ fn measure_rows(tables: &[Table]) -> SortedMap<&str, MeasurementResult> {
     };
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
-            scope.spawn(work);
+            scope.spawn(measure_pending);
         }
     });
     results

@@ -137,12 +137,14 @@ impl Table {
                     rules.get(column).context("a rule is missing")?
                 }
             };
-            let published = match &row.published[column] {
+            let published_figure = match &row.published[column] {
                 Figure::Number(number) => Some(*number),
                 Figure::Word(_) => None,
             };
-            let previous = column.checked_sub(1).map(|previous| our_figures[previous]);
-            match self.satisfies_rule(rule, *value, published, previous)? {
+            let previous_figure = column
+                .checked_sub(1)
+                .map(|previous_column| our_figures[previous_column]);
+            match self.satisfies_rule(rule, *value, published_figure, previous_figure)? {
                 None => {}
                 Some(false) => return Ok(RowVerdict::Fails),
                 Some(true) => verdict = RowVerdict::Agrees,
@@ -166,16 +168,19 @@ impl Table {
         &self,
         rule: &str,
         our_figure: f64,
-        published: Option<f64>,
-        previous: Option<f64>,
+        published_figure: Option<f64>,
+        previous_figure: Option<f64>,
     ) -> anyhow::Result<Option<bool>> {
-        let reference = || published.with_context(|| format!("`{rule}` needs a published figure"));
+        let reference =
+            || published_figure.with_context(|| format!("`{rule}` needs a published figure"));
         let parse = |text: &str| text.parse::<f64>().with_context(|| format!("`{rule}`"));
         Ok(Some(match rule {
             "-" => return Ok(None),
             "=" => self.format_number(our_figure) == self.format_number(reference()?),
             "never" => our_figure.is_infinite(),
-            "rises" => our_figure >= previous.context("the first column has no predecessor")?,
+            "rises" => {
+                our_figure >= previous_figure.context("the first column has no predecessor")?
+            }
             _ => {
                 if let Some(percent) = rule.strip_suffix('%') {
                     (our_figure - reference()?).abs() <= reference()? * parse(percent)? / 100.0
@@ -216,7 +221,7 @@ mod tests {
     #[test]
     fn each_rule_accepts_exactly_its_range() {
         let infinite = f64::INFINITY;
-        for (accept, published, accepted, rejected) in [
+        for (accept, published, accepted_figure, rejected_figure) in [
             ("'='", "[4]", 4.2, 5.0),
             ("'10%'", "[100]", 109.0, 111.0),
             ("'10%'", "[100]", 91.0, 89.0),
@@ -230,14 +235,14 @@ mod tests {
             ("'never'", "['never']", infinite, 3.0),
         ] {
             assert_eq!(
-                verdict_of(accept, published, &[accepted]),
+                verdict_of(accept, published, &[accepted_figure]),
                 RowVerdict::Agrees,
-                "{accept} {accepted}"
+                "{accept} {accepted_figure}"
             );
             assert_eq!(
-                verdict_of(accept, published, &[rejected]),
+                verdict_of(accept, published, &[rejected_figure]),
                 RowVerdict::Fails,
-                "{accept} {rejected}"
+                "{accept} {rejected_figure}"
             );
         }
         assert_eq!(verdict_of("'-'", "[4]", &[5.0]), RowVerdict::Unchecked);

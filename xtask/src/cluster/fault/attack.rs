@@ -52,7 +52,7 @@ fn rejection_counters(fault: &Fault) -> &'static [Counter] {
 pub(super) struct Attack {
     node: NodeId,
     fault: Fault,
-    attempts: Arc<AtomicU64>,
+    attempt_count: Arc<AtomicU64>,
     rejected_before: u64,
     _attackers: JoinSet<()>,
 }
@@ -63,7 +63,7 @@ struct Attacker {
     address: SocketAddr,
     target: (ClusterId, NodeId),
     identity: Identity,
-    attempts: Arc<AtomicU64>,
+    attempt_count: Arc<AtomicU64>,
 }
 
 impl Attack {
@@ -79,7 +79,7 @@ impl Attack {
             address: nodes.address(node).context("a node has an address")?,
             target: (cluster, node),
             identity,
-            attempts: Arc::default(),
+            attempt_count: Arc::default(),
         };
         let rejected_before = rejection_count(fault, node, nodes).await?;
         let mut attackers = JoinSet::new();
@@ -92,15 +92,15 @@ impl Attack {
                 attackers.spawn(send_random_packets(attacker.address));
             }
             _ => {
-                for number in 0..SLOW_CONNECTIONS {
-                    attackers.spawn(attacker.clone().send_slowly(number % 2 == 0));
+                for connection_index in 0..SLOW_CONNECTIONS {
+                    attackers.spawn(attacker.clone().send_slowly(connection_index % 2 == 0));
                 }
             }
         }
         Ok(Self {
             node,
             fault: fault.clone(),
-            attempts: attacker.attempts,
+            attempt_count: attacker.attempt_count,
             rejected_before,
             _attackers: attackers,
         })
@@ -111,9 +111,11 @@ impl Attack {
     /// # Errors
     /// If the node has rejected none of them.
     pub(super) async fn end(self, nodes: &Nodes) -> anyhow::Result<String> {
-        let attempts = self.attempts.load(Relaxed);
+        let attempt_count = self.attempt_count.load(Relaxed);
         if !nodes.running_nodes().contains(&self.node) {
-            return Ok(format!("{attempts} tries; the node does not run any more"));
+            return Ok(format!(
+                "{attempt_count} tries; the node does not run any more"
+            ));
         }
         let rejected_total = rejection_count(&self.fault, self.node, nodes).await?;
         let rejected_count = rejected_total.saturating_sub(self.rejected_before);
@@ -122,7 +124,7 @@ impl Attack {
             .map(|c| c.name())
             .collect();
         let summary = format!(
-            "{attempts} tries at node {}, which counts {rejected_count} more as {}",
+            "{attempt_count} tries at node {}, which counts {rejected_count} more as {}",
             self.node,
             counter_names.join(" or ")
         );
@@ -151,27 +153,27 @@ fn attacker_identity(
     node: NodeId,
     authority: &ClusterCa,
 ) -> anyhow::Result<Identity> {
-    let peer = Role::Node(NodeId(if node.0 == 1 { 2 } else { 1 }));
+    let peer_role = Role::Node(NodeId(if node.0 == 1 { 2 } else { 1 }));
     let now = SystemTime::now();
-    let trust = vec![authority.certificate().clone()];
+    let trusted_certificates = vec![authority.certificate().clone()];
     Ok(match fault {
         Fault::Badcert(_, BadCertificate::Untrusted) => {
-            let own_cluster = authority.issue(peer)?.name().cluster;
+            let own_cluster = authority.issue(peer_role)?.name().cluster;
             ClusterCa::generate(own_cluster)?
-                .issue(peer)?
-                .trusting(trust)
+                .issue(peer_role)?
+                .trusting(trusted_certificates)
         }
         Fault::Badcert(_, BadCertificate::Expired) => {
-            authority.issue_between(peer, now - 2 * DAY, now - DAY)?
+            authority.issue_between(peer_role, now - 2 * DAY, now - DAY)?
         }
-        Fault::Badcert(..) => authority.issue(peer)?,
+        Fault::Badcert(..) => authority.issue(peer_role)?,
         _ => authority.issue(Role::Client)?,
     })
 }
 
 impl Attacker {
     async fn dial(&self, alpn: &[u8]) -> Result<Raw, HostileError> {
-        self.attempts.fetch_add(1, Relaxed);
+        self.attempt_count.fetch_add(1, Relaxed);
         let config = hostile::config(&self.identity, true, alpn, None)?;
         hostile::dial(hostile::socket()?, self.address, self.target, config).await
     }
@@ -231,8 +233,8 @@ impl Attacker {
                 && let Ok((mut send, _recv)) = raw_connection.begin(initial_bytes).await
             {
                 let length = 200_u32.to_le_bytes();
-                let rest = if sends_hello { &length } else { &hello[1..] };
-                for byte in rest.iter().cycle() {
+                let remaining_bytes = if sends_hello { &length } else { &hello[1..] };
+                for byte in remaining_bytes.iter().cycle() {
                     sleep(BYTE_INTERVAL).await;
                     if send.write_all(&[*byte]).await.is_err() {
                         break;

@@ -46,11 +46,11 @@ pub(crate) fn around(node: NodeId, node_count: u16, directions: &[Direction]) ->
         .collect()
 }
 
-/// The links between all pairs of nodes for which `keep` is false.
-pub(crate) fn all_but(node_count: u16, keep: impl Fn(u16, u16) -> bool) -> Cut {
+/// The links between all pairs of nodes for which `is_link_kept` is false.
+pub(crate) fn all_but(node_count: u16, is_link_kept: impl Fn(u16, u16) -> bool) -> Cut {
     let pairs = (1..=node_count).flat_map(|a| (a + 1..=node_count).map(move |b| (a, b)));
     pairs
-        .filter(|(a, b)| !keep(*a, *b))
+        .filter(|(a, b)| !is_link_kept(*a, *b))
         .flat_map(|(a, b)| between(NodeId(a), NodeId(b)))
         .collect()
 }
@@ -64,16 +64,16 @@ pub(crate) struct Cuts {
 impl Cuts {
     /// A fault begins. Returns the commands for the nodes.
     pub(crate) fn begin(&mut self, fault_index: usize, cut: Cut) -> Vec<(NodeId, String)> {
-        let before = self.all_cut_links();
+        let cut_before = self.all_cut_links();
         self.active.insert(fault_index, cut);
-        transition_commands(&before, &self.all_cut_links())
+        transition_commands(&cut_before, &self.all_cut_links())
     }
 
     /// A fault ends. Returns the commands for the nodes.
     pub(crate) fn end(&mut self, fault_index: usize) -> Vec<(NodeId, String)> {
-        let before = self.all_cut_links();
+        let cut_before = self.all_cut_links();
         self.active.remove(&fault_index);
-        transition_commands(&before, &self.all_cut_links())
+        transition_commands(&cut_before, &self.all_cut_links())
     }
 
     /// The commands for a node that has just started without any cuts.
@@ -91,14 +91,14 @@ impl Cuts {
 fn transition_commands(before: &Cut, after: &Cut) -> Vec<(NodeId, String)> {
     let mut commands = Vec::new();
     // `heal` affects both directions, so a direction that must stay cut is cut again below.
-    let mut healed = SortedSet::new();
+    let mut healed_links = SortedSet::new();
     for (endpoint, peer, _) in before.iter().filter(|cut| !after.contains(*cut)) {
-        if healed.insert((*endpoint, *peer)) {
+        if healed_links.insert((*endpoint, *peer)) {
             commands.push((*endpoint, format!("heal {peer}")));
         }
     }
     for cut @ (endpoint, peer, direction) in after {
-        if !before.contains(cut) || healed.contains(&(*endpoint, *peer)) {
+        if !before.contains(cut) || healed_links.contains(&(*endpoint, *peer)) {
             let direction = match direction {
                 Direction::Out => "out",
                 Direction::In => "in",
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn a_chain_keeps_neighbours_and_a_star_its_centre() {
-        let chain = all_but(4, |a, b| b - a == 1);
+        let chain = all_but(4, |lower, higher| higher - lower == 1);
         assert!(!chain.contains(&(NodeId(2), NodeId(3), Direction::Out)));
         assert!(chain.contains(&(NodeId(1), NodeId(3), Direction::Out)));
         let star = all_but(4, |a, b| a == 2 || b == 2);
@@ -165,6 +165,10 @@ mod tests {
             3 * 4,
             "three pairs, told at both ends, both ways"
         );
-        assert!(!star.iter().any(|(at, peer, _)| at.0 == 2 || peer.0 == 2));
+        assert!(
+            !star
+                .iter()
+                .any(|(endpoint, peer, _)| endpoint.0 == 2 || peer.0 == 2)
+        );
     }
 }

@@ -95,7 +95,7 @@ impl FaultInjector {
         self.record_full_disks(&targets, nodes).await;
         for node in &targets {
             self.throttled_processes
-                .retain(|(_, slowed), _| slowed != node);
+                .retain(|(_, slowed_node), _| slowed_node != node);
             nodes.send_disk_command(*node, &command).await?;
         }
         let is_power_loss = spec.fault.target().is_none();
@@ -153,8 +153,8 @@ impl FaultInjector {
             }
             let can_respond =
                 |node: &&NodeId| running_nodes.contains(node) && !paused_nodes.contains(node);
-            let to_query = targets.iter().filter(|node| exiting_nodes.contains(node));
-            for node in to_query.filter(can_respond) {
+            let nodes_to_query = targets.iter().filter(|node| exiting_nodes.contains(node));
+            for node in nodes_to_query.filter(can_respond) {
                 if matches!(
                     nodes.send_disk_command(*node, "well enospc").await,
                     Ok(false)
@@ -182,7 +182,7 @@ impl FaultInjector {
         targets: &[NodeId],
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
-        let mut to_restart = Vec::new();
+        let mut nodes_to_restart = Vec::new();
         for node in targets {
             nodes.reap();
             match nodes.running_nodes().contains(node) {
@@ -205,10 +205,10 @@ impl FaultInjector {
                 {
                     self.record_missed(fault_index, &format!("node {node} was stopped before"));
                 }
-                false => to_restart.push(*node),
+                false => nodes_to_restart.push(*node),
             }
         }
-        self.restart(&to_restart, nodes).await
+        self.restart(&nodes_to_restart, nodes).await
     }
 
     /// Stops nodes, corrupts their logs, and checks that each refuses to start.
@@ -251,7 +251,7 @@ impl FaultInjector {
         resume(&nodes.paused_nodes(), nodes).await?;
         // Record the state now: checking one fault may restart a node, whose new process knows
         // nothing of the other faults.
-        let (running_nodes, crash_logs) = (nodes.running_nodes(), nodes.crashed().clone());
+        let (running_nodes, crash_logs) = (nodes.running_nodes(), nodes.crash_logs().clone());
         let specs: Vec<_> = self.schedule.faults.iter().cloned().enumerate().collect();
         // End all faults first, so that they are not injected again into restarted nodes.
         let mut targets_by_fault = self.take_active_targets();
@@ -365,9 +365,10 @@ mod tests {
     #[test]
     fn a_disk_rejection_needs_status_2_and_an_error_naming_the_data_directory() {
         let data_dir = Path::new("/runs/raft-1/data-2");
-        let damaged = "/runs/raft-1/data-2/0001.wal is damaged at byte 512: it ends early";
-        let panicked = "thread 'main' panicked at wal.rs:7 / error: /runs/raft-1/data-2/0001.wal";
-        let port_taken = "error: the port of /runs/raft-1/data-2.toml is taken";
+        let damage_message = "/runs/raft-1/data-2/0001.wal is damaged at byte 512: it ends early";
+        let panic_message =
+            "thread 'main' panicked at wal.rs:7 / error: /runs/raft-1/data-2/0001.wal";
+        let port_taken_message = "error: the port of /runs/raft-1/data-2.toml is taken";
         let exit = |code: i32, stderr: Option<&str>| {
             anyhow::Error::new(StartupExit {
                 node: 2,
@@ -376,16 +377,16 @@ mod tests {
                 stderr: stderr.map(str::to_owned),
             })
         };
-        let timeout =
-            anyhow::anyhow!("node 2 was not ready within 20 s; it said: error: {damaged}");
+        let timeout_error =
+            anyhow::anyhow!("node 2 was not ready within 20 s; it said: error: {damage_message}");
         for (error, reason) in [
             (
-                exit(2, Some(&format!("warning / error: {damaged}"))),
-                Some(damaged),
+                exit(2, Some(&format!("warning / error: {damage_message}"))),
+                Some(damage_message),
             ),
-            (exit(101, Some(panicked)), None),
-            (timeout, None),
-            (exit(2, Some(port_taken)), None),
+            (exit(101, Some(panic_message)), None),
+            (timeout_error, None),
+            (exit(2, Some(port_taken_message)), None),
             (exit(2, None), None),
         ] {
             assert_eq!(startup_error(&error, data_dir), reason, "{error}");

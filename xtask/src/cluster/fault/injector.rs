@@ -97,9 +97,9 @@ impl FaultInjector {
 
     /// An error for a node that exited although no fault should have killed it.
     pub(crate) fn unexpected_exit(&self, nodes: &Nodes) -> Option<anyhow::Error> {
-        let mut crashed = nodes.crashed().iter();
+        let mut crash_logs = nodes.crash_logs().iter();
         let (_, exit_description) =
-            crashed.find(|(node, log)| !self.expected_exits.contains(**node, log))?;
+            crash_logs.find(|(node, log)| !self.expected_exits.contains(**node, log))?;
         Some(anyhow!("{exit_description}"))
     }
 
@@ -236,15 +236,17 @@ impl FaultInjector {
 
     /// The active faults with their targets, in the order in which they began.
     pub(super) fn active_faults(&self) -> Vec<(usize, Vec<NodeId>)> {
-        let active = self.active_targets.iter();
-        let mut active: Vec<_> = active.map(|(f, targets)| (*f, targets.clone())).collect();
+        let active_faults = self.active_targets.iter();
+        let mut active_faults: Vec<_> = active_faults
+            .map(|(fault_index, targets)| (*fault_index, targets.clone()))
+            .collect();
         let injected_at = |fault_index: &usize| {
             self.reports
                 .get(fault_index)
                 .map_or(0.0, |report| report.at_s)
         };
-        active.sort_by(|(a, _), (b, _)| injected_at(a).total_cmp(&injected_at(b)));
-        active
+        active_faults.sort_by(|(a, _), (b, _)| injected_at(a).total_cmp(&injected_at(b)));
+        active_faults
     }
 
     /// Whether the targets return to service at this moment, and so need to catch up.
@@ -375,7 +377,7 @@ impl FaultInjector {
                 continue;
             }
             self.throttled_processes
-                .retain(|(_, slowed), _| slowed != node);
+                .retain(|(_, slowed_node), _| slowed_node != node);
             match nodes.running_nodes().contains(node) {
                 true => running_nodes.push(*node),
                 false => down_nodes.push(*node),

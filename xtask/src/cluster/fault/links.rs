@@ -47,9 +47,9 @@ impl FaultInjector {
     /// The commands of the active link faults, oldest first.
     pub(super) fn active_link_commands(&self) -> impl Iterator<Item = String> {
         let active_faults = self.active_faults().into_iter();
-        let active_faults = active_faults
+        let link_properties = active_faults
             .filter_map(|(fault_index, _)| link_property(&self.faults()[fault_index].fault).ok());
-        active_faults.map(|(property, value)| format!("{property} {value}"))
+        link_properties.map(|(property, value)| format!("{property} {value}"))
     }
 
     /// The commands that begin a partition.
@@ -77,7 +77,7 @@ impl FaultInjector {
             (Fault::Star(_), _) => cuts::all_but(self.node_count, |a, b| {
                 targets.contains(&NodeId(a)) || targets.contains(&NodeId(b))
             }),
-            _ => cuts::all_but(self.node_count, |a, b| b - a == 1),
+            _ => cuts::all_but(self.node_count, |lower, higher| higher - lower == 1),
         };
         self.cuts.begin(fault_index, cut)
     }
@@ -146,8 +146,8 @@ pub(super) async fn send_link_commands(
 async fn send_link_command(nodes: &Nodes, node: NodeId, command: &str) -> Result<(), CallError> {
     let deadline = Instant::now() + COMMAND_TIMEOUT;
     loop {
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        match nodes.operator().link(node, command, remaining).await {
+        let remaining_time = deadline.saturating_duration_since(Instant::now());
+        match nodes.operator().link(node, command, remaining_time).await {
             Err(CallError::Disconnected(_) | CallError::Unreachable { .. })
                 if Instant::now() < deadline =>
             {

@@ -63,8 +63,8 @@ impl FaultInjector {
 
     async fn readmit(&mut self, node: NodeId, nodes: &mut Nodes) -> anyhow::Result<String> {
         let member = nodes.replace_disk(node)?;
-        let index = apply_change(nodes, &Change::Readmit(member)).await?;
-        nodes.rejoin(node, index).await?;
+        let readmission_index = apply_change(nodes, &Change::Readmit(member)).await?;
+        nodes.rejoin(node, readmission_index).await?;
         self.reapply_active_faults(node, nodes).await?;
         self.damaged_nodes.remove(&node);
         apply_change(nodes, &Change::Promote(node)).await?;
@@ -98,9 +98,9 @@ async fn transfer_leadership(fault: &Fault, node: NodeId, nodes: &Nodes) -> anyh
     Ok(match (&new_leaders[..], groups.len()) {
         ([], _) => "leadership stayed where it was".to_owned(),
         ([leader], 1) => format!("node {leader} leads"),
-        (moved, group_count) => format!(
+        (new_leaders, group_count) => format!(
             "leadership was handed over in {} of {group_count} groups",
-            moved.len()
+            new_leaders.len()
         ),
     })
 }

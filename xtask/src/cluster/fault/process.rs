@@ -24,7 +24,7 @@ impl FaultInjector {
                 self.record_full_disks(targets, nodes).await;
                 for node in targets {
                     self.throttled_processes
-                        .retain(|(_, slowed), _| slowed != node);
+                        .retain(|(_, slowed_node), _| slowed_node != node);
                     nodes.kill(*node).await?;
                 }
             }
@@ -48,11 +48,12 @@ impl FaultInjector {
         slowdown_factor: u32,
         nodes: &Nodes,
     ) {
-        let throttled = nodes
+        let throttled_process = nodes
             .pid(node)
             .map(|pid| ThrottledProcess::begin(pid, slowdown_factor));
-        self.throttled_processes
-            .extend(throttled.map(|throttled| ((fault_index, node), throttled)));
+        self.throttled_processes.extend(
+            throttled_process.map(|throttled_process| ((fault_index, node), throttled_process)),
+        );
     }
 
     pub(super) async fn heal_processes(
@@ -76,7 +77,7 @@ impl FaultInjector {
             // Dropping them lets the processes continue.
             _ => self
                 .throttled_processes
-                .retain(|(slowed_by, _), _| *slowed_by != fault_index),
+                .retain(|(slowing_fault, _), _| *slowing_fault != fault_index),
         }
         Ok(())
     }

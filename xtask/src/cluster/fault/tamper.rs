@@ -84,22 +84,26 @@ fn misdirect_write(dir: &Path) -> anyhow::Result<String> {
     let block_offset = |location: &RecordPlace| location.offset / BLOCK_BYTES * BLOCK_BYTES;
     let records = sealed_records(dir)?;
     let mut pairs = records.windows(2).skip(records.len() / 2);
-    let (from, to) = pairs
+    let (source_record, target_record) = pairs
         .find_map(|pair| match pair {
-            [a, b] if a.file == b.file && block_offset(a) != block_offset(b) => Some((a, b)),
+            [earlier, later]
+                if earlier.file == later.file && block_offset(earlier) != block_offset(later) =>
+            {
+                Some((earlier, later))
+            }
             _ => None,
         })
         .ok_or_else(|| anyhow!("no two records in blocks of their own"))?;
-    let file = open_read_write(&from.file)?;
+    let file = open_read_write(&source_record.file)?;
     let mut bytes = [0; BLOCK_BYTES as usize];
-    file.read_exact_at(&mut bytes, block_offset(from))?;
-    file.write_all_at(&bytes, block_offset(to))?;
+    file.read_exact_at(&mut bytes, block_offset(source_record))?;
+    file.write_all_at(&bytes, block_offset(target_record))?;
     file.sync_all()?;
     Ok(format!(
         "the block at byte {} of {} was written over the one at byte {}",
-        block_offset(from),
-        file_name(&from.file),
-        block_offset(to)
+        block_offset(source_record),
+        file_name(&source_record.file),
+        block_offset(target_record)
     ))
 }
 

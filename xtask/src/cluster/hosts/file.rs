@@ -92,11 +92,14 @@ fn check_reachability(hosts: Vec<Spec>) -> Result<Vec<Spec>, String> {
     // Many machines resolve their own name to a loopback address.
     let (loopback_hosts, other_hosts): (Vec<_>, Vec<_>) =
         hosts.iter().partition(|spec| spec.address.is_loopback());
-    if let (Some(loopback_hosts), Some(other)) = (loopback_hosts.first(), other_hosts.first()) {
+    if let (Some(loopback_host), Some(other_host)) = (loopback_hosts.first(), other_hosts.first()) {
         return Err(format!(
             "`{}` is {} here, where {} cannot reach it: write its address in the network, and ssh={} if that is \
              its name",
-            loopback_hosts.name, loopback_hosts.address, other.name, loopback_hosts.ssh_destination
+            loopback_host.name,
+            loopback_host.address,
+            other_host.name,
+            loopback_host.ssh_destination
         ));
     }
     Ok(hosts)
@@ -156,8 +159,8 @@ fn parse_listen_address(text: &str, resolve: Resolver) -> Result<IpAddr, String>
 
 fn resolve_host_name(text: &str, resolve: Resolver) -> Result<IpAddr, String> {
     // Recognize common mistakes.
-    if let Ok(with_port) = text.parse::<SocketAddr>() {
-        let ip = with_port.ip();
+    if let Ok(socket_address) = text.parse::<SocketAddr>() {
+        let ip = socket_address.ip();
         return Err(format!("`{text}`: every node chooses its port: write {ip}"));
     }
     if let Some((_, host)) = text.split_once('@') {
@@ -240,11 +243,11 @@ mod tests {
             parse_list("db1, db2.example.org,", fake_resolver),
         ] {
             let hosts = hosts.expect("both are known");
-            let parsed = hosts
+            let parsed_hosts = hosts
                 .iter()
                 .map(|spec| (spec.address, &spec.ssh_destination[..]));
             let db = |last_octet| IpAddr::from([10, 0, 0, last_octet]);
-            assert!(parsed.eq([(db(1), "db1"), (db(2), "db2.example.org")]));
+            assert!(parsed_hosts.eq([(db(1), "db1"), (db(2), "db2.example.org")]));
         }
     }
 

@@ -66,13 +66,13 @@ impl Hosts {
     /// A refusal that names the machine and the missing prerequisite.
     pub(crate) async fn open(
         specs: &[Spec],
-        ssh: &str,
+        ssh_command: &str,
         shells: &OpenShells,
     ) -> anyhow::Result<Self> {
-        let ssh: Vec<String> = ssh.split_whitespace().map(str::to_owned).collect();
+        let ssh_args: Vec<String> = ssh_command.split_whitespace().map(str::to_owned).collect();
         let mut hosts = Vec::new();
         for spec in specs {
-            let host = Host::open(spec, &ssh, shells).await.map_err(|error| {
+            let host = Host::open(spec, &ssh_args, shells).await.map_err(|error| {
                 let reason = crate::exit_status::one_line(&error);
                 refusal(format!("host {}: {reason}", spec.ssh_destination))
             })?;
@@ -134,8 +134,8 @@ impl Hosts {
     /// A refusal when a fault can only be injected on this machine.
     pub(crate) fn validate_faults(specs: &[Spec], faults: &Schedule) -> anyhow::Result<()> {
         // Malicious peers send from 127.0.0.1, which reaches no other machine.
-        let is_local = |spec: &Spec| spec.address.is_ipv4() && spec.address.is_loopback();
-        let all_on_loopback = specs.iter().all(is_local);
+        let is_on_loopback = |spec: &Spec| spec.address.is_ipv4() && spec.address.is_loopback();
+        let all_on_loopback = specs.iter().all(is_on_loopback);
         let needs_local_nodes = |fault: &Fault| {
             fault.family() == FaultFamily::Damage
                 || (fault.family() == FaultFamily::Peer && !all_on_loopback)
@@ -155,8 +155,8 @@ impl Hosts {
 }
 
 impl Host {
-    async fn open(spec: &Spec, ssh: &[String], shells: &OpenShells) -> anyhow::Result<Self> {
-        let ssh = Ssh::new(ssh, &spec.ssh_destination);
+    async fn open(spec: &Spec, ssh_args: &[String], shells: &OpenShells) -> anyhow::Result<Self> {
+        let ssh = Ssh::new(ssh_args, &spec.ssh_destination);
         let shell = Shell::open(&ssh, shells).await;
         let shell = shell.context("cannot be reached by ssh")?;
         let platform = shell.run_script("uname -sm").await?.trim().to_owned();
@@ -315,11 +315,11 @@ impl Host {
     pub(crate) async fn start_load_generator(
         &self,
         cluster_name: &str,
-        site: usize,
+        site_index: usize,
     ) -> anyhow::Result<Session> {
         let (program, directory) = (&self.program, self.cluster_directory(cluster_name));
         let script =
-            format!("echo $$ > {directory}/load-{site}.pid; exec {program} load {directory}");
+            format!("echo $$ > {directory}/load-{site_index}.pid; exec {program} load {directory}");
         let session = self.ssh.start(&script, None).await?;
         session.require_binary("connect without a terminal, or run the clients on this machine")?;
         Ok(session)
@@ -331,14 +331,15 @@ impl Host {
     /// If the signal is not one that nodes are sent.
     pub(crate) fn signal(&self, signal: Signal, pid: u32) -> anyhow::Result<()> {
         // By name, because the numbers of STOP and CONT differ between Linux and macOS.
-        let name = match signal {
+        let signal_name = match signal {
             Signal::KILL => "KILL",
             Signal::TERM => "TERM",
             Signal::STOP => "STOP",
             Signal::CONT => "CONT",
             other => bail!("{other:?} cannot be sent to another machine"),
         };
-        self.shell.enqueue_script(&format!("kill -s {name} {pid}"));
+        self.shell
+            .enqueue_script(&format!("kill -s {signal_name} {pid}"));
         Ok(())
     }
 

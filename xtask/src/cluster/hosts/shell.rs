@@ -79,13 +79,13 @@ impl Shell {
     /// # Errors
     /// The output of a script that fails; or that the connection was lost.
     pub(super) async fn run_script(&self, script: &str) -> anyhow::Result<String> {
-        let (reply, receiver) = oneshot::channel();
+        let (reply_tx, reply_rx) = oneshot::channel();
         // If the shell has ended, the receiver below reports that.
         let _ = self.request_tx.send(Request {
             script: script.to_owned(),
-            reply: Some(reply),
+            reply: Some(reply_tx),
         });
-        match receiver.await {
+        match reply_rx.await {
             Ok(reply) => reply,
             Err(_) => bail!("the connection was lost"),
         }

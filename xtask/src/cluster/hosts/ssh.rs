@@ -268,9 +268,9 @@ impl ErrorOutput {
 
     fn to_file(command: &mut Command, log: &Path) -> anyhow::Result<Self> {
         let file = open_log(log)?;
-        let length = usize::try_from(file.metadata()?.len())?;
+        let initial_length = usize::try_from(file.metadata()?.len())?;
         command.stderr(file);
-        Ok(Self::Logged(log.to_owned(), length))
+        Ok(Self::Logged(log.to_owned(), initial_length))
     }
 
     /// The last lines, once the process has exited.
@@ -285,10 +285,10 @@ impl ErrorOutput {
                     .unwrap_or_else(PoisonError::into_inner)
                     .clone()
             }
-            Self::Logged(log, start) => {
+            Self::Logged(log, start_offset) => {
                 let bytes = fs::read(log).unwrap_or_default();
                 tail(&String::from_utf8_lossy(
-                    bytes.get(*start..).unwrap_or_default(),
+                    bytes.get(*start_offset..).unwrap_or_default(),
                 ))
             }
         }
@@ -315,8 +315,8 @@ fn tail(text: &str) -> String {
         .map(str::trim)
         .filter(|line| !line.is_empty())
         .collect();
-    let last = &lines[lines.len().saturating_sub(TAIL_LINES)..];
-    last.iter().flat_map(|line| [*line, "\n"]).collect()
+    let last_lines = &lines[lines.len().saturating_sub(TAIL_LINES)..];
+    last_lines.iter().flat_map(|line| [*line, "\n"]).collect()
 }
 
 /// The error for a connection that has ended with this output.
@@ -352,16 +352,24 @@ pub(super) mod tests {
 
     /// Sends every byte value through the connection and back, in a line too long for a terminal.
     async fn assert_binary_safe(ssh: &Ssh) {
-        let sent: Vec<u8> = [b'x'; 5000].into_iter().chain(0..=255).collect();
-        let script = format!("echo $$; exec head -c {}", sent.len());
+        let sent_bytes: Vec<u8> = [b'x'; 5000].into_iter().chain(0..=255).collect();
+        let script = format!("echo $$; exec head -c {}", sent_bytes.len());
         let mut session = ssh.start(&script, None).await.expect("it starts");
         session.require_binary("").expect("it is clean");
-        session.stdin.write_all(&sent).await.expect("it reads");
-        let mut received = Vec::new();
-        let read_result = timeout(START_TIMEOUT, session.stdout.read_to_end(&mut received)).await;
+        session
+            .stdin
+            .write_all(&sent_bytes)
+            .await
+            .expect("it reads");
+        let mut received_bytes = Vec::new();
+        let read_result = timeout(
+            START_TIMEOUT,
+            session.stdout.read_to_end(&mut received_bytes),
+        )
+        .await;
         read_result.expect("it ends").expect("it is a pipe");
-        let expected = [format!("{}\n", session.pid).as_bytes(), &sent].concat();
-        assert!(received == expected, "{ssh:?}");
+        let expected = [format!("{}\n", session.pid).as_bytes(), &sent_bytes].concat();
+        assert!(received_bytes == expected, "{ssh:?}");
     }
 
     #[tokio::test]
@@ -408,7 +416,7 @@ pub(super) mod tests {
         let dropped_error = "kex_exchange_identification: read: Connection reset by peer";
         let sessions_exhausted_error =
             "mux_client_request_session: session request failed: Session open refused by peer";
-        for (fails_while, error, attempts, should_start) in [
+        for (fails_while, error, expected_attempt_count, should_start) in [
             ("[ $n -le 2 ]", dropped_error, 3, true),
             (
                 "[ \"${all#*-S none}\" = \"$all\" ]",
@@ -437,7 +445,7 @@ pub(super) mod tests {
                 }
                 assert_eq!(
                     fs::read(&attempts_file).expect("it is there").len(),
-                    attempts,
+                    expected_attempt_count,
                     "{error}"
                 );
             }

@@ -83,10 +83,10 @@ impl Generators {
     ) -> anyhow::Result<Self> {
         let mut generators = Vec::new();
         for (index, site) in plan.sites.iter().enumerate() {
-            let (host, cluster, directory) = nodes.location(site.nearest_node());
+            let (host, cluster_name, directory) = nodes.location(site.nearest_node());
             let host = host.context("the nodes run on this machine")?;
             let mut generator =
-                Generator::spawn(&site.name, index, host, cluster, directory).await?;
+                Generator::spawn(&site.name, index, host, cluster_name, directory).await?;
             let addresses = nodes.addresses().iter();
             let assignment = Assignment {
                 load: load.clone(),
@@ -161,7 +161,7 @@ impl Generator {
         site_name: &str,
         site_index: usize,
         host: &Host,
-        cluster: &str,
+        cluster_name: &str,
         directory: &Path,
     ) -> anyhow::Result<Self> {
         let Files {
@@ -170,8 +170,8 @@ impl Generator {
             authority,
         } = Files::of(Role::Client, Path::new(""));
         let files = [certificate, key, authority].map(|file| file.display().to_string());
-        host.upload_files(cluster, directory, &files).await?;
-        let session = host.start_load_generator(cluster, site_index).await;
+        host.upload_files(cluster_name, directory, &files).await?;
+        let session = host.start_load_generator(cluster_name, site_index).await;
         Ok(Self {
             site: site_name.to_owned(),
             session: session
@@ -218,7 +218,7 @@ pub(crate) fn command(directory: &Path) -> anyhow::Result<u8> {
         .context("reading the assignment; all machines must run the same version")?;
     let addresses: BTreeMap<_, _> = addresses
         .into_iter()
-        .map(|(n, address)| (NodeId(n), address))
+        .map(|(node, address)| (NodeId(node), address))
         .collect();
     crate::proc::raise_open_files_limit();
     let runtime = tokio::runtime::Runtime::new().context("starting the runtime")?;

@@ -68,18 +68,21 @@ impl LoadSpec {
         let mut options = LoadOptions::default();
         options.backoff = crate::variant::backs_off(&plan.options);
         options.round_trip = slack / link::SLACK_ROUND_TRIPS;
-        (options.participants, options.site_keys) = (plan.participants, plan.site_keys);
+        (options.participants, options.site_keys) = (plan.participant_count, plan.site_keys);
         Self {
             options,
             contract,
             workload: plan.workload,
             window: plan.window,
             // On shards, a transaction has this many keys.
-            nodes: plan.shards.and(plan.participants).unwrap_or(plan.nodes),
+            nodes: plan
+                .shard_count
+                .and(plan.participant_count)
+                .unwrap_or(plan.node_count),
             processes: plan.process_count(),
-            groups: plan.groups,
-            shards: plan.shards,
-            clients: plan.clients,
+            groups: plan.group_count,
+            shards: plan.shard_count,
+            clients: plan.client_count,
             sites: plan.sites.clone(),
             rate: plan.rate,
             slack,
@@ -97,21 +100,21 @@ impl LoadSpec {
         connect: impl Fn(Option<&LinkControl>) -> anyhow::Result<Client>,
     ) -> anyhow::Result<Load<Connections>> {
         let open_connections =
-            |clients: u32, link: Option<&LinkControl>| -> anyhow::Result<Vec<_>> {
-                let count = clients.div_ceil(CLIENTS_PER_CONNECTION);
-                (0..count).map(|_| connect(link)).collect()
+            |client_count: u32, link: Option<&LinkControl>| -> anyhow::Result<Vec<_>> {
+                let connection_count = client_count.div_ceil(CLIENTS_PER_CONNECTION);
+                (0..connection_count).map(|_| connect(link)).collect()
             };
         let groups = match self.shards {
-            Some(shards) => Groups::of_shards(shards, self.processes),
+            Some(shard_count) => Groups::of_shards(shard_count, self.processes),
             None => Groups::new(self.groups, self.processes),
         };
         let nearest_nodes: Vec<_> = self.sites.iter().map(Site::nearest_node).collect();
         let groups = groups.with_sites(&nearest_nodes, self.clients);
         let mut caller = Connections::new(&open_connections(self.clients, None)?, &groups.ids());
         for site in &self.sites {
-            let clients = self.clients.div_ceil(self.sites.len() as u32);
+            let client_count = self.clients.div_ceil(self.sites.len() as u32);
             caller.add_site(
-                &open_connections(clients, site.link()?.as_ref())?,
+                &open_connections(client_count, site.link()?.as_ref())?,
                 &groups.ids(),
             );
         }

@@ -58,9 +58,14 @@ struct InFlightStats {
 }
 
 /// The node that has received the latest call.
-type LastCalled = Mutex<Option<NodeId>>;
+type LastCalledNode = Mutex<Option<NodeId>>;
 
-struct FakeNodes(Vec<Behaviour>, StoreState, Mutex<InFlightStats>, LastCalled);
+struct FakeNodes(
+    Vec<Behaviour>,
+    StoreState,
+    Mutex<InFlightStats>,
+    LastCalledNode,
+);
 
 impl FakeNodes {
     /// Executes an operation. Versions count all writes.
@@ -137,7 +142,7 @@ impl Caller for FakeNodes {
             }
             Behaviour::Abort(reason) => {
                 tokio::time::sleep(Duration::from_millis(1)).await;
-                let aborted = bank::Outcome::Aborted {
+                let aborted_outcome = bank::Outcome::Aborted {
                     transaction: Transaction {
                         coordinator: replica.node,
                         boot: Boot(1),
@@ -145,7 +150,7 @@ impl Caller for FakeNodes {
                     },
                     reason: Bytes::from_static(reason.as_bytes()),
                 };
-                Ok(Answer::Done(kv::encode(&aborted)))
+                Ok(Answer::Done(kv::encode(&aborted_outcome)))
             }
             behaviour @ (Behaviour::Store | Behaviour::DropWrites) => {
                 let lock_stats = || self.2.lock().expect("the lock is not poisoned");
@@ -177,7 +182,11 @@ impl Caller for FakeNodes {
     }
 }
 
-fn new_load(contract: Contract, nodes: Vec<Behaviour>, rate: Option<f64>) -> Arc<Load<FakeNodes>> {
+fn new_load(
+    contract: Contract,
+    behaviours: Vec<Behaviour>,
+    rate: Option<f64>,
+) -> Arc<Load<FakeNodes>> {
     let window = Window {
         warmup: Duration::from_millis(20),
         measured: Duration::from_millis(200),
@@ -190,13 +199,13 @@ fn new_load(contract: Contract, nodes: Vec<Behaviour>, rate: Option<f64>) -> Arc
         rate,
         window,
         slack: Duration::ZERO,
-        nodes: u16::try_from(nodes.len()).expect("a few"),
-        groups: Groups::new(1, u16::try_from(nodes.len()).expect("a few")),
+        nodes: u16::try_from(behaviours.len()).expect("a few"),
+        groups: Groups::new(1, u16::try_from(behaviours.len()).expect("a few")),
         caller: FakeNodes(
-            nodes,
+            behaviours,
             StoreState::default(),
             Mutex::default(),
-            LastCalled::default(),
+            LastCalledNode::default(),
         ),
         records: RecordShards::new(window, true, 2),
         outages: Arc::new(Outages::new(0, 1)),
@@ -207,8 +216,11 @@ fn new_load(contract: Contract, nodes: Vec<Behaviour>, rate: Option<f64>) -> Arc
 }
 
 /// Returns the records, and the node that has received the last call.
-async fn run_load(nodes: Vec<Behaviour>, rate: Option<f64>) -> (ClientRecords, Option<NodeId>) {
-    let mut load = new_load(Contract::Register, nodes, rate);
+async fn run_load(
+    behaviours: Vec<Behaviour>,
+    rate: Option<f64>,
+) -> (ClientRecords, Option<NodeId>) {
+    let mut load = new_load(Contract::Register, behaviours, rate);
     if rate.is_some() {
         // A thread paces the load in real time, and the machine may be busy.
         let load_mut = Arc::get_mut(&mut load).expect("it is ours");
@@ -220,18 +232,18 @@ async fn run_load(nodes: Vec<Behaviour>, rate: Option<f64>) -> (ClientRecords, O
         .join_all()
         .await;
     let load = Arc::into_inner(load).expect("every client has ended");
-    let last_called = *load.caller.3.lock().expect("the lock is not poisoned");
-    (load.records.close(), last_called)
+    let last_called_node = *load.caller.3.lock().expect("the lock is not poisoned");
+    (load.records.close(), last_called_node)
 }
 
 #[tokio::test(start_paused = true)]
 async fn every_operation_is_recorded_and_in_the_history() {
     let (records, _) = run_load(vec![Behaviour::Respond], None).await;
-    let measured = records.recorder().measured();
-    assert!(measured.counts.done > 0);
-    assert_eq!(measured.lost, 0);
+    let measurements = records.recorder().measured();
+    assert!(measurements.counts.done > 0);
+    assert_eq!(measurements.lost, 0);
     let history = records.history().expect("it was asked for");
-    assert_eq!(history.len() as u64, measured.counts.issued);
+    assert_eq!(history.len() as u64, measurements.counts.issued);
     assert!(history.iter().all(|entry| entry.outcome.is_some()));
 }
 
@@ -285,9 +297,9 @@ async fn keys_that_cannot_be_read_after_the_load_are_counted() {
     let mut client = load.client(1).expect("the workload is good");
     for key in [7, 7, 8] {
         let write = client.write_to(key).operation;
-        let times = (Duration::ZERO, Duration::ZERO);
+        let operation_times = (Duration::ZERO, Duration::ZERO);
         load.records
-            .remember(1, write, times, Outcome::Timeout, None);
+            .remember(1, write, operation_times, Outcome::Timeout, None);
     }
     assert_eq!(read_back().await.as_deref(), Some("2 of 2 keys"));
     let load = Arc::into_inner(load).expect("every client has ended");
@@ -302,28 +314,28 @@ async fn keys_that_cannot_be_read_after_the_load_are_counted() {
 #[tokio::test(start_paused = true)]
 async fn readback_concurrency_follows_client_count_unless_values_are_large() {
     let second = Duration::from_secs(1);
-    for (payload, clients, timeout, max_in_flight, attempt_timeout) in [
+    for (payload, client_count, timeout, max_in_flight, attempt_timeout) in [
         (1_000_000, 4, second, 1, 2 * second),
         (16, 4, second, 128, 2 * second),
         (16, 300, 20 * second, 300, 5 * second),
     ] {
         let mut load = new_load(Contract::ReplicatedLog, vec![Behaviour::Store], None);
         let load_mut = Arc::get_mut(&mut load).expect("it is ours");
-        (load_mut.workload.payload, load_mut.clients) = (payload, clients);
+        (load_mut.workload.payload, load_mut.clients) = (payload, client_count);
         load_mut.window.timeout = timeout;
         let mut client = load.client(1).expect("the workload is good");
         for key in 0..if max_in_flight == 1 { 4 } else { 400 } {
             let write = client.write_to(key).operation;
-            let times = (Duration::ZERO, Duration::ZERO);
+            let operation_times = (Duration::ZERO, Duration::ZERO);
             load.records
-                .remember(1, write, times, Outcome::Timeout, None);
+                .remember(1, write, operation_times, Outcome::Timeout, None);
         }
         let unread_keys = read_written(&load, Duration::from_secs(60), |_, _| {}).await;
         assert_eq!(unread_keys.expect("the workload is good"), None);
         let stats = load.caller.2.lock().expect("the lock is not poisoned");
         assert_eq!(
             stats.in_flight_max, max_in_flight,
-            "{payload} bytes, {clients} clients"
+            "{payload} bytes, {client_count} clients"
         );
         assert!(
             stats.shortest_timeout >= Some(attempt_timeout),
@@ -336,10 +348,10 @@ async fn readback_concurrency_follows_client_count_unless_values_are_large() {
 /// Regression test: the failure was certain after seconds, but took three minutes per algorithm.
 #[tokio::test(start_paused = true)]
 async fn fill_fails_early_if_keys_cannot_be_written_in_time() {
-    for (keys, fits_in_time) in [(40_000, true), (100_000_000, false)] {
+    for (key_count, fits_in_time) in [(40_000, true), (100_000_000, false)] {
         let mut load = new_load(Contract::Register, vec![Behaviour::VerySlow], None);
         let load_mut = Arc::get_mut(&mut load).expect("it is ours");
-        load_mut.workload.keys = keys;
+        load_mut.workload.keys = key_count;
         let started_at = Instant::now();
         let fill_result = fill(&load, |_| {}).await;
         // This is virtual time.
@@ -361,9 +373,9 @@ async fn transactions_without_concurrent_reads_are_unchecked() {
     Arc::get_mut(&mut load).expect("it is ours").groups = Groups::of_shards(2, 1);
     assert_eq!(unobserved(&load), None, "nothing was changed");
     let change = load.client(1).expect("the workload is good").write_to(7);
-    let times = (Duration::ZERO, Duration::ZERO);
+    let operation_times = (Duration::ZERO, Duration::ZERO);
     load.records
-        .transacted(1, &change, times, Outcome::Done, None);
+        .transacted(1, &change, operation_times, Outcome::Done, None);
     let reason = unobserved(&load).expect("there were no reads");
     assert!(
         reason.starts_with("unchecked: no read completed"),
@@ -398,9 +410,9 @@ async fn check_does_not_wait_for_every_account_of_unresponsive_shards() {
         let mut client = load.client(1).expect("the workload is good");
         for account_number in 0..400 {
             let change = client.write_to(account_number);
-            let times = (Duration::ZERO, Duration::ZERO);
+            let operation_times = (Duration::ZERO, Duration::ZERO);
             load.records
-                .transacted(1, &change, times, Outcome::Done, None);
+                .transacted(1, &change, operation_times, Outcome::Done, None);
         }
         let started_at = Instant::now();
         let result = read_all(&load, timeout, |_, _| {}).await;
@@ -454,57 +466,67 @@ async fn transfers_of_unknown_outcome_are_counted_for_their_accounts() {
 #[tokio::test(start_paused = true)]
 async fn clients_follow_the_hint_of_a_node_that_does_not_lead() {
     let not_leader = Behaviour::Reject(Refusal::NotLeader(Some(NodeId(3))));
-    let (records, last_called) = run_load(
+    let (records, last_called_node) = run_load(
         vec![not_leader, Behaviour::Unreachable, Behaviour::Respond],
         None,
     )
     .await;
-    let measured = records.recorder().measured();
-    assert_eq!(last_called, Some(NodeId(3)));
-    assert_eq!((measured.counts.failed, measured.counts.timeouts), (0, 0));
-    assert!(measured.counts.done > 0);
+    let measurements = records.recorder().measured();
+    assert_eq!(last_called_node, Some(NodeId(3)));
+    assert_eq!(
+        (measurements.counts.failed, measurements.counts.timeouts),
+        (0, 0)
+    );
+    assert!(measurements.counts.done > 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_node_costs_each_client_one_unknown_operation() {
-    let (records, last_called) = run_load(vec![Behaviour::Silent, Behaviour::Respond], None).await;
+    let (records, last_called_node) =
+        run_load(vec![Behaviour::Silent, Behaviour::Respond], None).await;
     let history = records.history().expect("it was asked for");
     let unknown_count = history
         .iter()
         .filter(|entry| entry.returned.is_none())
         .count();
     assert_eq!(unknown_count, 4);
-    assert_eq!(last_called, Some(NodeId(2)));
+    assert_eq!(last_called_node, Some(NodeId(2)));
     assert_eq!(records.recorder().measured().lost, 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn operation_that_is_always_rejected_fails_and_is_not_in_the_history() {
     let (records, _) = run_load(vec![Behaviour::Reject(Refusal::Busy)], None).await;
-    let measured = records.recorder().measured();
-    assert!(measured.counts.failed > 0);
-    assert_eq!((measured.counts.done, measured.counts.timeouts), (0, 0));
+    let measurements = records.recorder().measured();
+    assert!(measurements.counts.failed > 0);
+    assert_eq!(
+        (measurements.counts.done, measurements.counts.timeouts),
+        (0, 0)
+    );
     assert_eq!(records.history().map(<[_]>::len), Some(0));
 }
 
 #[tokio::test]
 async fn an_open_loop_drains_and_loses_nothing() {
     let (records, _) = run_load(vec![Behaviour::Respond], Some(500.0)).await;
-    let measured = records.recorder().measured();
-    assert_eq!(measured.lost, 0);
+    let measurements = records.recorder().measured();
+    assert_eq!(measurements.lost, 0);
     // 100 are expected in the window; six standard deviations of a Poisson count are 60.
-    assert!((40..160).contains(&measured.counts.done), "{measured:?}");
+    assert!(
+        (40..160).contains(&measurements.counts.done),
+        "{measurements:?}"
+    );
 }
 
 #[tokio::test]
 async fn an_open_loop_counts_the_wait_for_a_free_client() {
     // Four clients that need 20 ms each can serve 200 operations per second, but 300 are requested.
     let (records, _) = run_load(vec![Behaviour::Slow], Some(300.0)).await;
-    let measured = records.recorder().measured();
-    assert_eq!(measured.lost, 0);
+    let measurements = records.recorder().measured();
+    assert_eq!(measurements.lost, 0);
     assert!(
-        measured.latency.mean > 1.2 * measured.service.mean,
-        "{measured:?}"
+        measurements.latency.mean > 1.2 * measurements.service.mean,
+        "{measurements:?}"
     );
 }
 

@@ -31,7 +31,7 @@ struct NodeRtts {
     /// The longest round trip that the node reports to a peer.
     peer_rtt: Duration,
     /// Whether it has reported the round trips to all peers.
-    is_complete: bool,
+    has_all_peer_rtts: bool,
     /// Whether it will report more once it is connected to all peers.
     is_connecting: bool,
 }
@@ -40,13 +40,13 @@ impl NodeRtts {
     /// Updates from the status of a node that has `peer_count` peers.
     fn update_from_status(&mut self, status: &str, peer_count: usize) {
         // A baseline has no peers.
-        self.is_complete |= peer_count == 0;
+        self.has_all_peer_rtts |= peer_count == 0;
         let status: RttStatus = serde_json::from_str(status).unwrap_or_default();
         let Some(round_trips) = status.round_trips_us else {
             return;
         };
-        self.is_complete = round_trips.len() >= peer_count;
-        self.is_connecting = !self.is_complete;
+        self.has_all_peer_rtts = round_trips.len() >= peer_count;
+        self.is_connecting = !self.has_all_peer_rtts;
         let peer_rtt = round_trips.values().copied().max();
         self.peer_rtt = peer_rtt.map_or(self.peer_rtt, Duration::from_micros);
     }
@@ -72,11 +72,11 @@ async fn poll_until_connected(
             .iter_mut()
             .filter(|(_, rtts)| rtts.is_connecting)
         {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            if remaining.is_zero() {
+            let remaining_time = deadline.saturating_duration_since(Instant::now());
+            if remaining_time.is_zero() {
                 return;
             }
-            if let Some(status) = fetch_status(*node, remaining).await {
+            if let Some(status) = fetch_status(*node, remaining_time).await {
                 rtts.update_from_status(&status, peer_count);
             }
         }
@@ -98,12 +98,13 @@ fn longest_rtt(node_rtts: &[NodeRtts], node_count: usize) -> (Duration, bool) {
     // The direct path between two nodes is rarely longer than the one through this machine.
     let detour_rtt: Duration = client_rtts.iter().rev().take(2).sum();
     let peer_rtt = node_rtts.iter().map(|node| node.peer_rtt).max();
-    let longest_known = peer_rtt.unwrap_or_default().max(detour_rtt);
-    let is_known = node_rtts.len() == node_count && node_rtts.iter().all(|node| node.is_complete);
+    let longest_known_rtt = peer_rtt.unwrap_or_default().max(detour_rtt);
+    let is_known =
+        node_rtts.len() == node_count && node_rtts.iter().all(|node| node.has_all_peer_rtts);
     match is_known {
-        true => (longest_known, false),
+        true => (longest_known_rtt, false),
         // A direct path is hardly ever twice as long as the detour.
-        false => (longest_known.max(2 * detour_rtt), true),
+        false => (longest_known_rtt.max(2 * detour_rtt), true),
     }
 }
 
@@ -174,7 +175,7 @@ mod tests {
             let measurements = rtts_ms.map(|(client_rtt, peer_rtt)| NodeRtts {
                 client_rtt: ms(client_rtt),
                 peer_rtt: ms(peer_rtt),
-                is_complete: true,
+                has_all_peer_rtts: true,
                 is_connecting: false,
             });
             longest_rtt(&measurements, 3).0
@@ -207,7 +208,7 @@ mod tests {
         )
         .await;
         let [(_, near_rtts), (_, multi_group_rtts)] = measurements;
-        assert!(near_rtts.is_complete && !multi_group_rtts.is_complete);
+        assert!(near_rtts.has_all_peer_rtts && !multi_group_rtts.has_all_peer_rtts);
         assert_eq!(near_rtts.peer_rtt, Duration::from_micros(1500));
     }
 
@@ -231,13 +232,13 @@ mod tests {
         let near_rtts = NodeRtts {
             client_rtt: ms(40),
             peer_rtt: ms(90),
-            is_complete: true,
+            has_all_peer_rtts: true,
             is_connecting: false,
         };
         assert_eq!(longest_rtt(&[near_rtts; 3], 3), (ms(90), false));
         let without_peer_rtts = NodeRtts {
             peer_rtt: ms(0),
-            is_complete: false,
+            has_all_peer_rtts: false,
             ..near_rtts
         };
         assert_eq!(longest_rtt(&[without_peer_rtts; 3], 3), (ms(160), true));

@@ -38,13 +38,17 @@ impl Nodes {
         Ok(net_quic::member(node, disk, self.addresses[&node]))
     }
 
-    /// Starts a node that the group has readmitted by the entry `index`.
+    /// Starts a node that the group has readmitted by the entry `readmission_index`.
     ///
     /// # Errors
     /// When it does not start.
-    pub(crate) async fn rejoin(&mut self, node: NodeId, index: Index) -> anyhow::Result<()> {
+    pub(crate) async fn rejoin(
+        &mut self,
+        node: NodeId,
+        readmission_index: Index,
+    ) -> anyhow::Result<()> {
         let mut config = self.read_config(node)?;
-        config.joins = config.readmitted(index);
+        config.joins = config.readmitted(readmission_index);
         if !config.lists_others()
             && let Some(supervisor) = &mut config.supervisor
         {

@@ -75,8 +75,8 @@ async fn responds(address: SocketAddr, time_limit: Duration) -> io::Result<bool>
     let mut response = [0; 1200];
     for _ in 0..time_limit.as_millis() / PROBE_INTERVAL.as_millis() {
         socket.send_to(&probe, address).await?;
-        if let Ok(received) = timeout(PROBE_INTERVAL, socket.recv_from(&mut response)).await
-            && received?.1.port() == address.port()
+        if let Ok(receive_result) = timeout(PROBE_INTERVAL, socket.recv_from(&mut response)).await
+            && receive_result?.1.port() == address.port()
         {
             return Ok(true);
         }
@@ -92,12 +92,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_port_that_drops_datagrams_is_diagnosed_within_fifteen_seconds() {
         let silent_socket = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
-        let (address, start) = (
+        let (address, started_at) = (
             silent_socket.local_addr().expect("it is bound"),
             Instant::now(),
         );
         assert!(!responds(address, PROBE_TIMEOUT).await.expect("it is sent"));
-        assert!(start.elapsed() < Duration::from_secs(15));
+        assert!(started_at.elapsed() < Duration::from_secs(15));
     }
 
     #[tokio::test]

@@ -41,7 +41,9 @@ fn client_counts_are_swept_and_baselines_use_the_largest() {
     let plans = |line: &str| build_plans(&parse_flags(line), &["a", "b"], &baselines, &[], 7);
     let titles = |line: &str| -> Vec<_> {
         let plans = plans(line).expect("it can be run").into_iter();
-        plans.map(|plan| (plan.title(), plan.clients)).collect()
+        plans
+            .map(|plan| (plan.title(), plan.client_count))
+            .collect()
     };
     let expected = [
         ("a, clients: 8", 8),
@@ -79,7 +81,7 @@ fn fault_enables_the_check_and_does_not_apply_to_baselines() {
     .expect("it can be run");
     assert!(plans[0].checks_history && !plans[1].checks_history);
     assert!(plans[1].faults.events.is_empty() && plans[1].link_spec.is_none());
-    assert_eq!((plans[0].nodes, plans[1].nodes), (3, 1));
+    assert_eq!((plans[0].node_count, plans[1].node_count), (3, 1));
 }
 
 #[test]
@@ -132,12 +134,12 @@ fn election_timeout_applies_only_to_algorithms_with_elections() {
 
 #[test]
 fn groups_apply_to_replicated_logs_and_not_to_baselines() {
-    let contract = |name: &str| match name {
+    let contract_of = |name: &str| match name {
         "raft" => Contract::ReplicatedLog,
         _ => Contract::Register,
     };
     let select_algorithms = |line: &str, names: &[&'static str]| {
-        splittable_algorithms(&parse_flags(line), names, contract)
+        splittable_algorithms(&parse_flags(line), names, contract_of)
     };
     let algorithms = ["paxos", "raft"];
     assert_eq!(
@@ -169,10 +171,13 @@ fn groups_apply_to_replicated_logs_and_not_to_baselines() {
     let plans =
         |line| build_plans(&parse_flags(line), &["raft"], &baselines, &[], 7).expect("it is good");
     let group_plans = plans("--groups 8");
-    assert_eq!((group_plans[0].groups, group_plans[1].groups), (8, 1));
+    assert_eq!(
+        (group_plans[0].group_count, group_plans[1].group_count),
+        (8, 1)
+    );
     assert_eq!(group_plans[0].title(), "raft, 8 groups");
     let membership_plans = plans("--groups 8 --fault remove:2@1s");
-    assert!(check_membership_faults(&membership_plans, contract).is_ok());
+    assert!(check_membership_faults(&membership_plans, contract_of).is_ok());
 }
 
 /// Five algorithms and three baselines, with at most two seconds each to start and stop.
@@ -232,7 +237,7 @@ fn regions_decide_the_nodes_the_sites_and_the_length_of_a_lease() {
     let plans = validated_plans("--algorithm raft,raft:reads=lease --regions aws5 --clients 7");
     let plans = plans.expect("it can be run");
     assert_eq!(
-        (plans[0].nodes, plans[0].links.region_names().len()),
+        (plans[0].node_count, plans[0].links.region_names().len()),
         (5, 5)
     );
     assert_eq!(

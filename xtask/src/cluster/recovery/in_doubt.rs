@@ -26,7 +26,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct InDoubtTracker {
     transactions: BTreeSet<Transaction>,
-    locks: u64,
+    lock_count: u64,
     unresolved_transactions: BTreeMap<NodeId, BTreeSet<Transaction>>,
     last_release_at: Duration,
 }
@@ -44,7 +44,7 @@ impl InDoubtTracker {
         let unresolved_transactions =
             self.unresolved_transactions.entry(node).or_insert_with(|| {
                 self.transactions.extend(transactions);
-                self.locks += lock_count;
+                self.lock_count += lock_count;
                 transactions.clone()
             });
         if !unresolved_transactions.is_subset(transactions) {
@@ -63,7 +63,7 @@ impl InDoubtTracker {
             .values()
             .all(BTreeSet::is_empty);
         let mut report = InDoubt::default();
-        (report.transactions, report.locks) = (self.transactions.len() as u64, self.locks);
+        (report.transactions, report.locks) = (self.transactions.len() as u64, self.lock_count);
         report.ms = is_resolved.then_some(self.last_release_at.as_secs_f64() * 1000.0);
         report
     }
@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn in_doubt_time_ends_when_every_interrupted_transaction_is_resolved() {
         let mut tracker = InDoubtTracker::default();
-        let mut observe = |node, ms, sequences: &[u64]| {
+        let mut observe = |node, elapsed_ms, sequences: &[u64]| {
             let transaction = |sequence: &u64| Transaction {
                 coordinator: NodeId(1),
                 boot: Boot(1),
@@ -110,7 +110,7 @@ mod tests {
             let transactions = sequences.iter().map(transaction).collect();
             let flow = tracker.observe(
                 NodeId(node),
-                Duration::from_millis(ms),
+                Duration::from_millis(elapsed_ms),
                 &transactions,
                 sequences.len() as u64,
             );

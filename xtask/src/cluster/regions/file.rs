@@ -108,11 +108,11 @@ fn markdown_blocks(text: &str) -> Vec<Block> {
     };
     let tables = lines.split(|(_, text)| !text.contains('|'));
     let blocks = tables.filter_map(|lines| {
-        let [header, (_, rule), body @ ..] = lines else {
+        let [header, (_, separator_row), body @ ..] = lines else {
             return None;
         };
-        if !rule.contains('-')
-            || !rule
+        if !separator_row.contains('-')
+            || !separator_row
                 .trim()
                 .chars()
                 .all(|character| "|-: ".contains(character))
@@ -222,14 +222,14 @@ fn csv_rows(text: &str, separator: u8) -> Vec<Row> {
     let mut rows = Vec::new();
     // Reading cannot fail: the input is valid UTF-8 in memory, and rows may differ in length.
     for record in reader.from_reader(text.as_bytes()).records().flatten() {
-        let clean = |cell: &str| {
+        let normalize_cell = |cell: &str| {
             // A quote after a space, as in `a, "b"`, is part of the cell for the CSV reader.
             let cell = cell.trim();
             let unquoted = cell.strip_prefix('"').and_then(|c| c.strip_suffix('"'));
             let words = unquoted.unwrap_or(cell).split_whitespace();
             words.collect::<Vec<_>>().join(" ")
         };
-        let mut cells: Vec<_> = record.iter().map(clean).collect();
+        let mut cells: Vec<_> = record.iter().map(normalize_cell).collect();
         while cells.pop_if(|cell| cell.is_empty()).is_some() {}
         if !cells.is_empty() {
             // The reader's position is before the empty lines that precede the record.
@@ -251,24 +251,24 @@ fn split_header(mut rows: Vec<Row>) -> Option<(Vec<String>, Vec<Row>)> {
             .iter()
             .map(move |body_row| (index, header_row, body_row))
     });
-    let (header_index, margin, names) = pairs.find_map(|(index, header_row, body_row)| {
-        let margin = body_row.cells.iter().position(|cell| !cell.is_empty())?;
-        let label = &body_row.cells[margin];
+    let (header_index, label_column, names) = pairs.find_map(|(index, header_row, body_row)| {
+        let label_column = body_row.cells.iter().position(|cell| !cell.is_empty())?;
+        let label = &body_row.cells[label_column];
         // R omits the corner cell.
         let lacks_corner =
             header_row.cells[0] == *label && body_row.cells.len() == header_row.cells.len() + 1;
         let names = header_row
             .cells
-            .get(if lacks_corner { 0 } else { margin + 1 }..)?;
+            .get(if lacks_corner { 0 } else { label_column + 1 }..)?;
         // A symmetric matrix without names would match too, with its times as the names.
-        let is_data = is_number(&header_row.cells[margin]);
+        let is_data = is_number(&header_row.cells[label_column]);
         let is_header =
             !is_data && names.len() >= 2 && position_ignoring_case(names, label).is_some();
-        is_header.then(|| (index, margin, names.to_vec()))
+        is_header.then(|| (index, label_column, names.to_vec()))
     })?;
     let mut body = rows.split_off(header_index + 1);
     for row in &mut body {
-        row.cells.drain(..margin.min(row.cells.len()));
+        row.cells.drain(..label_column.min(row.cells.len()));
     }
     Some((names, body))
 }

@@ -40,9 +40,9 @@ pub(super) fn parse_milliseconds<'a>(
 ) -> Result<f64, String> {
     let mut number = strip_unit_and_spacing(cell);
     if let Some(separator) = ambiguous_separator(&number) {
-        let mut others = all_cells.map(strip_unit_and_spacing);
+        let mut other_numbers = all_cells.map(strip_unit_and_spacing);
         let decimal_mark = |other: &str| other.chars().rfind(|character| ".,".contains(*character));
-        if !others.any(|other| {
+        if !other_numbers.any(|other| {
             decimal_mark(&other) == Some(separator) && ambiguous_separator(&other).is_none()
         }) {
             return Err(format!(
@@ -51,8 +51,8 @@ pub(super) fn parse_milliseconds<'a>(
             ));
         }
     }
-    if let Some((point, comma)) = number.rfind('.').zip(number.rfind(',')) {
-        number = number.replace(if point < comma { '.' } else { ',' }, "");
+    if let Some((point_index, comma_index)) = number.rfind('.').zip(number.rfind(',')) {
+        number = number.replace(if point_index < comma_index { '.' } else { ',' }, "");
     }
     match number.replace(',', ".").parse() {
         Ok(ms) if (0.0..=ROUND_TRIP_MAX_MS).contains(&ms) => Ok(ms),

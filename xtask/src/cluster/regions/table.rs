@@ -114,7 +114,7 @@ impl Table {
     }
 
     /// The number of nodes that have a region.
-    pub(crate) const fn nodes_max(&self) -> usize {
+    pub(crate) const fn node_count_max(&self) -> usize {
         self.node_regions.len()
     }
 
@@ -147,14 +147,14 @@ impl Table {
             return Err(format!(
                 "{} regions have no place for {node_count} nodes; list one for each node with \
                  --nodes-at, where a region may be repeated",
-                self.nodes_max()
+                self.node_count_max()
             ));
         };
-        for word in clients_at.into_iter().flat_map(|list| list.split(',')) {
-            let node_selector = word.trim().trim_start_matches("node").trim();
+        for site_name in clients_at.into_iter().flat_map(|list| list.split(',')) {
+            let node_selector = site_name.trim().trim_start_matches("node").trim();
             let refers_to_nodes =
                 node_selector.eq_ignore_ascii_case("all") || node_selector.parse::<u64>().is_ok();
-            match self.find("--clients-at", word) {
+            match self.find("--clients-at", site_name) {
                 Ok(region) if !selected_regions.contains(&region) => selected_regions.push(region),
                 Err(error) if !refers_to_nodes => return Err(error),
                 _ => {}
@@ -204,7 +204,7 @@ impl Table {
         for third in (0..self.names.len()).filter(|third| ![a, b].contains(third)) {
             if let (Ok(a_to_third_ms), Ok(b_to_third_ms)) =
                 (self.round_trip_ms(a, third), self.round_trip_ms(b, third))
-                && disagree(a_to_third_ms, b_to_third_ms)
+                && times_disagree(a_to_third_ms, b_to_third_ms)
             {
                 return Err(format!(
                     "{message}, but {} is {a_to_third_ms} and {b_to_third_ms} ms from them, so a zero seems to mean \"not \
@@ -227,7 +227,7 @@ impl Table {
             )),
             // Some programs fill the unused half with zeros.
             (Some(ms), None | Some(0.0)) | (None | Some(0.0), Some(ms)) => Ok(ms),
-            (Some(forward_ms), Some(backward_ms)) if disagree(forward_ms, backward_ms) => {
+            (Some(forward_ms), Some(backward_ms)) if times_disagree(forward_ms, backward_ms) => {
                 Err(format!(
                     "{from} to {to} is {forward_ms} ms, but {to} to {from} is {backward_ms} ms; a round trip takes about \
                  as long from either end, so correct one of them"
@@ -241,15 +241,15 @@ impl Table {
     fn cell_ms(&self, from: usize, to: usize) -> Result<Option<f64>, String> {
         let mut first_value: Option<(u64, f64)> = None;
         for cell in self.cells.iter().filter(|c| (c.from, c.to) == (from, to)) {
-            let invalid = |reason: String| {
+            let cell_error = |reason: String| {
                 let (line, from, to) = (cell.line, &self.names[from], &self.names[to]);
                 format!("line {line}, {from} to {to}: `{}` {reason}", cell.text)
             };
             let all_cells = self.cells.iter().map(|cell| cell.text.as_str());
-            let ms = parse_milliseconds(&cell.text, all_cells).map_err(invalid)?;
+            let ms = parse_milliseconds(&cell.text, all_cells).map_err(cell_error)?;
             let (line, first_ms) = *first_value.get_or_insert((cell.line, ms));
             if first_ms != ms {
-                return Err(invalid(format!(
+                return Err(cell_error(format!(
                     "contradicts line {line}; keep one of them"
                 )));
             }
@@ -258,6 +258,6 @@ impl Table {
     }
 }
 
-fn disagree(first_ms: f64, second_ms: f64) -> bool {
+fn times_disagree(first_ms: f64, second_ms: f64) -> bool {
     first_ms.max(second_ms) > first_ms.min(second_ms) * ASYMMETRY_FACTOR + ASYMMETRY_MS
 }

@@ -11,7 +11,7 @@ fn select(
     clients_at: Option<&str>,
 ) -> Result<(Regions, Vec<String>), String> {
     let table = file::parse(bytes)?.place_nodes(nodes_at, false)?;
-    table.select_with_warnings(table.nodes_max(), clients_at)
+    table.select_with_warnings(table.node_count_max(), clients_at)
 }
 
 fn parse(bytes: &[u8]) -> Result<Regions, String> {
@@ -173,8 +173,9 @@ fn only_the_cells_of_selected_regions_must_be_valid() {
         regions.names(),
         ["East US 2", "North", "North (node 3)", "Island"]
     );
-    let ms = [(0, 1), (1, 2), (3, 0), (2, 3)].map(|(a, b)| regions.round_trip(a, b).as_millis());
-    assert_eq!((ms, warnings.len()), ([21, 2, 80, 70], 0));
+    let round_trips_ms =
+        [(0, 1), (1, 2), (3, 0), (2, 3)].map(|(a, b)| regions.round_trip(a, b).as_millis());
+    assert_eq!((round_trips_ms, warnings.len()), ([21, 2, 80, 70], 0));
 
     let table = file::parse(text).and_then(|table| table.place_nodes(None, true));
     let (first_regions, _) = table
@@ -207,7 +208,7 @@ fn zero_between_two_regions_is_an_error_or_a_warning() {
     }
     let (_, warnings) = select(b"a,b,0\na,c,90\nb,c,91\n", None, None).expect("it is consistent");
     assert!(
-        matches!(&warnings[..], [only] if only.contains("a and b is 0 ms")),
+        matches!(&warnings[..], [only_warning] if only_warning.contains("a and b is 0 ms")),
         "{warnings:?}"
     );
 }
