@@ -44,8 +44,8 @@ fn main() -> Result<(), NodeError> {
     Ok(())
 }
 
-fn check(stage: &str, cluster: &Cluster, balances: [i8; 2], in_doubt_count: usize) {
-    for (id, balance) in [2, 3].map(NodeId).into_iter().zip(balances) {
+fn check(stage: &str, cluster: &Cluster, expected_balances: [i8; 2], in_doubt_count: usize) {
+    for (id, balance) in [2, 3].map(NodeId).into_iter().zip(expected_balances) {
         let (node, ledger) = &cluster[&id];
         assert_eq!(ledger.values().sum::<i8>(), balance);
         assert_eq!(node.status().in_doubt.len(), in_doubt_count);

@@ -62,7 +62,7 @@ pub(crate) enum Phase {
 }
 
 /// The reason to report for an outcome that the participants decided without their coordinator.
-pub(crate) const fn reason_of_participants(outcome: Outcome) -> AbortReason {
+pub(crate) const fn reason_for_participant_decision(outcome: Outcome) -> AbortReason {
     match outcome {
         Outcome::Commit => AbortReason::None,
         Outcome::Abort => AbortReason::Recovery,
@@ -118,7 +118,7 @@ impl Coordinator {
     }
 
     /// Marks the recovered unacknowledged decisions as pending since `now`, the startup time.
-    pub(crate) fn mark_unconfirmed(&mut self, now: Time) {
+    pub(crate) fn reset_decision_times(&mut self, now: Time) {
         for live_transaction in self.live.values_mut() {
             if let Phase::Decided { decided_at, .. } = &mut live_transaction.phase {
                 **decided_at = now;
@@ -277,7 +277,7 @@ impl ThreePhase {
         &mut self,
         from: NodeId,
         transaction: Transaction,
-        yes: bool,
+        is_yes: bool,
         reason: Bytes,
         effects: &mut Effects<Self>,
     ) {
@@ -289,7 +289,7 @@ impl ThreePhase {
         };
         if !live_transaction.participants.contains(&from) {
             self.counters.refused.foreign_transactions += 1;
-        } else if !yes {
+        } else if !is_yes {
             let reason = AbortReason::VotedNo { node: from, reason };
             self.decide(transaction, Outcome::Abort, reason, effects);
         } else if yes_voters.insert(from) && yes_voters.len() == live_transaction.participants.len()
@@ -530,7 +530,7 @@ impl ThreePhase {
         let Some(live_transaction) = self.coordinator.live.get(&transaction) else {
             return;
         };
-        let (message, recipients, depends_on): (_, NodeSet, _) = match &live_transaction.phase {
+        let (message, recipients, required_lsn): (_, NodeSet, _) = match &live_transaction.phase {
             Phase::AwaitingBoots { .. } | Phase::CollectingVotes { .. } => return,
             Phase::PreCommitting { acked_by, .. } => {
                 let unresponsive_nodes = live_transaction
@@ -554,14 +554,14 @@ impl ThreePhase {
                 None,
             ),
         };
-        let timeout = backoff(
+        let timeout_range = backoff(
             self.config.options().bound.saturating_mul(2),
             live_transaction.timeout_count,
         );
         for node in recipients.iter() {
-            self.send_after_record(depends_on, node, message.clone(), effects);
+            self.send_after_record(required_lsn, node, message.clone(), effects);
         }
-        effects.set_timer(Timer::Coordinator(transaction), timeout);
+        effects.set_timer(Timer::Coordinator(transaction), timeout_range);
     }
 
     /// The LSN of this node's own yes vote. A pre-commit depends on it as on every other vote: if
@@ -626,9 +626,10 @@ impl ThreePhase {
             // This node has restarted since, so the participants finish the transaction. This node
             // is one of them.
             match participation.outcome() {
-                Some(outcome) => {
-                    effects.emit(ended_event(outcome, reason_of_participants(outcome)))
-                }
+                Some(outcome) => effects.emit(ended_event(
+                    outcome,
+                    reason_for_participant_decision(outcome),
+                )),
                 None if participation.inquiries.len() >= INQUIRIES_MAX => {
                     let reason = Reason::Busy;
                     effects.emit(Event::Rejected { token, reason });

@@ -134,7 +134,7 @@ impl ThreePhase {
         from: NodeId,
         transaction: Transaction,
         epoch: Epoch,
-        (stage, attempt, recovered): (Stage, Epoch, bool),
+        (stage, attempt_epoch, has_recovered): (Stage, Epoch, bool),
         effects: &mut Effects<Self>,
     ) {
         let participation = self.participant.transactions.get_mut(&transaction);
@@ -159,8 +159,8 @@ impl ThreePhase {
         }
         let report = Report {
             stage,
-            attempt,
-            recovered,
+            attempt: attempt_epoch,
+            recovered: has_recovered,
         };
         election.reports.insert(from, report);
         self.advance_election(transaction, false, effects);
@@ -419,11 +419,12 @@ impl ThreePhase {
         if transaction.coordinator == own_id {
             self.depose(transaction, effects);
         }
-        let Some((_, boot)) = participants.iter().find(|(node, _)| *node == own_id) else {
+        let Some((_, addressed_boot)) = participants.iter().find(|(node, _)| *node == own_id)
+        else {
             return self.report_as_coordinator(from, transaction, epoch, effects);
         };
         let Some(participation) = self.participant.transactions.get_mut(&transaction) else {
-            if *boot == self.boot && !self.is_stale(transaction) {
+            if *addressed_boot == self.boot && !self.is_stale(transaction) {
                 // Remember the abort, because `CanCommit` may still arrive.
                 let (participant_list, state) =
                     (participants.to_vec(), State::Aborted { is_applied: true });
@@ -435,7 +436,9 @@ impl ThreePhase {
                 self.set_participant_timer(transaction, effects);
             }
             let oldest_live = self.participant.oldest_live.get(&transaction.coordinator);
-            if oldest_live.is_some_and(|o| o.boot == transaction.boot && transaction < *o) {
+            if oldest_live
+                .is_some_and(|oldest| oldest.boot == transaction.boot && transaction < *oldest)
+            {
                 // The transaction is finished everywhere. It may have been committed, acknowledged
                 // and forgotten, so do not respond with an abort.
                 return;
@@ -494,7 +497,7 @@ impl ThreePhase {
             return;
         }
         let live_transaction = self.coordinator.live.get(&transaction);
-        let (stage, attempt) =
+        let (stage, attempt_epoch) =
             match live_transaction.map(|live_transaction| &live_transaction.phase) {
                 Some(Phase::Decided { outcome, .. }) => {
                     let outcome = *outcome;
@@ -512,7 +515,7 @@ impl ThreePhase {
             transaction,
             epoch,
             stage,
-            attempt,
+            attempt: attempt_epoch,
             recovered: stage == Stage::Gone,
         };
         self.send(from, message, effects);

@@ -95,8 +95,8 @@ impl ThreePhase {
         effects: &mut Effects<Self>,
     ) {
         let oldest_live = self.participant.oldest_live.get(&transaction.coordinator);
-        let is_finished_everywhere =
-            oldest_live.is_some_and(|o| o.boot == transaction.boot && transaction < *o);
+        let is_finished_everywhere = oldest_live
+            .is_some_and(|oldest| oldest.boot == transaction.boot && transaction < *oldest);
         if is_finished_everywhere {
             self.forget(transaction, effects);
         }
@@ -104,9 +104,9 @@ impl ThreePhase {
 
     fn forget(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
         // A site without state may respond to `Elect` with abort, and confirms every `Settle`.
-        let forgotten = self.participant.transactions.remove(&transaction);
+        let forgotten_participation = self.participant.transactions.remove(&transaction);
         assert!(
-            forgotten.is_none_or(|participation| participation.is_outcome_applied()),
+            forgotten_participation.is_none_or(|participation| participation.is_outcome_applied()),
             "{transaction:?} is forgotten before its outcome is applied"
         );
         effects.cancel_timer(Timer::Participant(transaction));
@@ -118,7 +118,7 @@ impl ThreePhase {
     /// Tries to forget a transaction that is decided on this node.
     pub(crate) fn try_forget(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
         let (is_orphan, own_id) = (self.is_orphan(transaction), self.config.node());
-        let boot = self.known_boots.get(&transaction.coordinator).copied();
+        let coordinator_boot = self.known_boots.get(&transaction.coordinator).copied();
         let Some(participation) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
@@ -132,7 +132,7 @@ impl ThreePhase {
             if transaction.coordinator != own_id {
                 effects.send(transaction.coordinator, Message::Greet {});
             }
-        } else if let Some(boot) = boot
+        } else if let Some(coordinator_boot) = coordinator_boot
             && let Some(outcome) = participation.outcome()
         {
             let other_participants = participation.other_participants(own_id);
@@ -147,7 +147,7 @@ impl ThreePhase {
                 let message = Message::Settle {
                     transaction,
                     outcome,
-                    boot,
+                    boot: coordinator_boot,
                 };
                 effects.send(node, message);
             }
@@ -160,12 +160,12 @@ impl ThreePhase {
         from: NodeId,
         transaction: Transaction,
         outcome: Outcome,
-        boot: Boot,
+        coordinator_boot: Boot,
         effects: &mut Effects<Self>,
     ) {
         // Ignore a peer's claim about this node's own incarnation.
         if transaction.coordinator != self.config.node() {
-            self.note_boot(transaction.coordinator, boot);
+            self.note_boot(transaction.coordinator, coordinator_boot);
         }
         match self.participant.transactions.get(&transaction) {
             Some(participation) if participation.outcome().is_none() => {
@@ -327,7 +327,7 @@ impl ThreePhase {
         record_budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
-        for (order, redo_entry) in self.participant.redo_log.iter_mut() {
+        for (commit_order, redo_entry) in self.participant.redo_log.iter_mut() {
             if !redo_entry.record.is_before(before_lsn) {
                 continue;
             }
@@ -336,7 +336,7 @@ impl ThreePhase {
             }
             redo_entry.record = OldestRecord::new(effects.persist_lazily(Record::Effect {
                 transaction: redo_entry.transaction,
-                order: *order,
+                order: *commit_order,
                 redo: redo_entry.redo.clone(),
             }));
         }

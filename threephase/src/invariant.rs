@@ -35,7 +35,7 @@ enum Property {
     VoteIsDurable,
     AttemptIsDurable,
     ReportIsDurable,
-    ToldIsDurable,
+    ReportedCommitIsDurable,
 }
 
 /// The durable history of one transaction.
@@ -123,7 +123,7 @@ impl ThreePhaseInvariants {
         })
     }
 
-    fn check_durable(
+    fn check_commit_is_durable(
         &mut self,
         node: NodeId,
         transaction: Transaction,
@@ -131,7 +131,7 @@ impl ThreePhaseInvariants {
     ) -> Result<(), Violation> {
         let is_committed = self.history_of(transaction).is_committed();
         let is_valid = outcome == Outcome::Abort || is_committed;
-        self.check(Property::ToldIsDurable, is_valid, || {
+        self.check(Property::ReportedCommitIsDurable, is_valid, || {
             format!("{transaction}: node {node} tells of a commit that no disk holds")
         })
     }
@@ -144,9 +144,10 @@ impl ThreePhaseInvariants {
         transaction: Transaction,
         outcome: Outcome,
     ) -> Result<(), Violation> {
-        self.check_durable(node, transaction, outcome)?;
-        let agrees = outcome == Outcome::Commit || !self.history_of(transaction).is_committed();
-        self.check(Property::Agreement, agrees, || {
+        self.check_commit_is_durable(node, transaction, outcome)?;
+        let agrees_with_disks =
+            outcome == Outcome::Commit || !self.history_of(transaction).is_committed();
+        self.check(Property::Agreement, agrees_with_disks, || {
             format!(
                 "{transaction}: a client at node {node} was told of an abort, disks hold a commit"
             )
@@ -247,7 +248,7 @@ impl Invariants<ThreePhase> for ThreePhaseInvariants {
                 })
             }
             Message::DoCommit { transaction } => {
-                self.check_durable(node, *transaction, Outcome::Commit)
+                self.check_commit_is_durable(node, *transaction, Outcome::Commit)
             }
             _ => Ok(()),
         }
@@ -274,7 +275,7 @@ impl Invariants<ThreePhase> for ThreePhaseInvariants {
                 "{transaction}: the resource of node {node} was told {first_outcome:?}, then {outcome:?}"
             )
         })?;
-        self.check_durable(node, transaction, outcome)
+        self.check_commit_is_durable(node, transaction, outcome)
     }
 
     fn stepped(&mut self, _: NodeId, _: &ThreePhase) -> Result<(), Violation> {

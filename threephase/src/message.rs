@@ -48,6 +48,7 @@ impl Field for Epoch {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Stage {
     /// A coordinator that is not a participant and no longer knows the transaction.
+    #[doc(alias = "ForgottenByCoordinator")]
     Gone,
     /// The site has voted yes.
     Wait,
@@ -114,6 +115,7 @@ pub enum Message {
         epoch: Epoch,
     },
     /// Acknowledges a pre-commit or pre-abort, once it is durable at the sender.
+    #[doc(alias = "AttemptAcknowledged")]
     Attempted {
         /// The transaction.
         transaction: Transaction,
@@ -155,6 +157,7 @@ pub enum Message {
         /// The sender's state.
         stage: Stage,
         /// The round of the sender's newest pre-commit or pre-abort.
+        #[doc(alias = "attempt_epoch")]
         attempt: Epoch,
         /// Whether the sender has crashed since it voted.
         recovered: bool,
@@ -164,10 +167,12 @@ pub enum Message {
         /// The transaction.
         transaction: Transaction,
         /// The newer round.
+        #[doc(alias = "joined_epoch")]
         elected: Epoch,
     },
     /// From a participant that wants to forget the transaction: asks whether the receiver has
     /// applied the outcome.
+    #[doc(alias = "ConfirmOutcomeApplied")]
     Settle {
         /// The transaction.
         transaction: Transaction,
@@ -177,11 +182,13 @@ pub enum Message {
         boot: Boot,
     },
     /// The response to `Settle`: the sender has applied the outcome.
+    #[doc(alias = "OutcomeApplied")]
     Settled {
         /// The transaction.
         transaction: Transaction,
     },
     /// Requests the receiver's current incarnation.
+    #[doc(alias = "RequestIncarnation")]
     Greet {},
     /// Announces the sender's current incarnation.
     Hello {

@@ -81,7 +81,7 @@ impl Protocol for ThreePhase {
         match input {
             Input::Start => {
                 self.participant.reset_vote_times(now);
-                self.coordinator.mark_unconfirmed(now);
+                self.coordinator.reset_decision_times(now);
                 self.start(effects);
             }
             Input::Receive { from, message } => {
@@ -253,16 +253,16 @@ impl ThreePhase {
         }
     }
 
-    /// Like [`Self::send`], but sends immediately if the record at `depends_on` is
+    /// Like [`Self::send`], but sends immediately if the record at `required_lsn` is
     /// already durable.
     pub(crate) fn send_after_record(
         &mut self,
-        depends_on: Option<Lsn>,
+        required_lsn: Option<Lsn>,
         to: NodeId,
         message: Message,
         effects: &mut Effects<Self>,
     ) {
-        match depends_on.filter(|lsn| *lsn <= effects.durable()) {
+        match required_lsn.filter(|lsn| *lsn <= effects.durable()) {
             Some(lsn) if to != self.config.node() => {
                 effects.send_early(to, message, Early::Authority(lsn));
             }

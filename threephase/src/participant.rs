@@ -3,7 +3,7 @@
 use crate::{
     Epoch, Message, Record, ThreePhase, Timer,
     config::{backoff, initial_epoch},
-    coordinator::reason_of_participants,
+    coordinator::reason_for_participant_decision,
     garbage::OldestRecord,
     participant_state::{Participant, ParticipantTransaction, RedoEntry, State},
     record::{is_read_only, read_only_redo, resource_redo},
@@ -44,14 +44,15 @@ impl ThreePhase {
             };
         }
         let own_id = self.config.node();
-        let Some((_, boot)) = participants.iter().find(|(node, _)| *node == own_id) else {
+        let Some((_, addressed_boot)) = participants.iter().find(|(node, _)| *node == own_id)
+        else {
             self.counters.refused.foreign_transactions += 1;
             return;
         };
         if self.is_stale(transaction) {
             return;
         }
-        if *boot != self.boot {
+        if *addressed_boot != self.boot {
             // This incarnation has no record of a yes vote and will never write one. Also announce
             // it, or the coordinator would keep addressing the older incarnation.
             let boot = self.boot;
@@ -64,7 +65,8 @@ impl ThreePhase {
             .participant
             .newest_dropped_abort
             .get(&transaction.coordinator);
-        let may_be_aborted = newest_dropped_abort.is_some_and(|newest| transaction <= *newest);
+        let may_be_aborted =
+            newest_dropped_abort.is_some_and(|dropped_abort| transaction <= *dropped_abort);
         if may_be_aborted || self.participant.transactions.len() >= self.config.options().parts_max
         {
             return self.send_vote(transaction, false, b"busy", effects);
@@ -83,13 +85,13 @@ impl ThreePhase {
     fn send_vote(
         &mut self,
         transaction: Transaction,
-        yes: bool,
+        is_yes: bool,
         reason: &'static [u8],
         effects: &mut Effects<Self>,
     ) {
         let message = Message::Vote {
             transaction,
-            yes,
+            yes: is_yes,
             reason: Bytes::from_static(reason),
         };
         self.send(transaction.coordinator, message, effects);
@@ -254,10 +256,10 @@ impl ThreePhase {
                 self.set_participant_timer(transaction, effects);
             } else if outcome == Outcome::Abort && !has_room {
                 let dropped_aborts = &mut self.participant.newest_dropped_abort;
-                let newest = dropped_aborts
+                let newest_dropped_abort = dropped_aborts
                     .entry(transaction.coordinator)
                     .or_insert(transaction);
-                *newest = transaction.max(*newest);
+                *newest_dropped_abort = transaction.max(*newest_dropped_abort);
             }
             if must_notify_resource {
                 return effects.emit(Event::Abort { transaction });
@@ -303,7 +305,7 @@ impl ThreePhase {
         let live_transaction = self.coordinator.live.get(&transaction);
         match live_transaction.map(|live_transaction| &live_transaction.phase) {
             Some(Phase::CollectingVotes { .. } | Phase::PreCommitting { .. }) => {
-                let reason = reason_of_participants(outcome);
+                let reason = reason_for_participant_decision(outcome);
                 self.decide(transaction, outcome, reason, effects);
             }
             Some(Phase::AwaitingBoots { .. } | Phase::Decided { .. }) | None => {}
@@ -360,7 +362,7 @@ impl ThreePhase {
                 token,
                 transaction,
                 outcome,
-                reason: reason_of_participants(outcome),
+                reason: reason_for_participant_decision(outcome),
             });
         }
         effects.cancel_timer(Timer::Election(transaction));

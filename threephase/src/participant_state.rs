@@ -180,7 +180,7 @@ impl Participant {
         in_doubt.filter_map(|transaction| Some((transaction, self.transactions.get(transaction)?)))
     }
 
-    pub(crate) fn oldest_in_doubt(&self) -> Option<Time> {
+    pub(crate) fn oldest_in_doubt_since(&self) -> Option<Time> {
         self.in_doubt()
             .map(|(_, participation)| *participation.voted_at)
             .min()
@@ -188,10 +188,10 @@ impl Participant {
 
     /// Summarizes the in-doubt transactions. Excludes read-only ones, which hold no locks.
     pub(crate) fn unresolved(&self) -> Unresolved {
-        let prepared = self
+        let prepared_participations = self
             .in_doubt()
             .filter(|(_, participation)| !is_read_only(&participation.redo));
-        let vote_times = prepared.map(|(_, participation)| *participation.voted_at);
+        let vote_times = prepared_participations.map(|(_, participation)| *participation.voted_at);
         Unresolved::new(vote_times.clone().count(), vote_times.min())
     }
 }

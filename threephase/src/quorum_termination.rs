@@ -42,9 +42,9 @@ pub(crate) fn evaluate(
     if !quorum_suffices && !missing_nodes.is_empty() {
         return Verdict::Wait;
     }
-    let newest_attempt = reports.clone().map(|report| report.attempt).max();
+    let newest_attempt_epoch = reports.clone().map(|report| report.attempt).max();
     let mut relevant_reports =
-        reports.filter(|report| ignores_attempts || Some(report.attempt) == newest_attempt);
+        reports.filter(|report| ignores_attempts || Some(report.attempt) == newest_attempt_epoch);
     let should_commit = match ignores_attempts {
         true => relevant_reports.any(|report| report.stage == Stage::PreCommitted),
         false => relevant_reports.all(|report| report.stage == Stage::PreCommitted),

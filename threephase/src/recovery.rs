@@ -61,8 +61,8 @@ impl ThreePhase {
             Record::Decided {
                 transaction,
                 outcome,
-                order,
-            } => self.replay_decision(transaction, outcome, order),
+                order: commit_order,
+            } => self.replay_decision(transaction, outcome, commit_order),
             Record::Committed {
                 transaction,
                 participants,
@@ -96,10 +96,10 @@ impl ThreePhase {
             }
             Record::Effect {
                 transaction,
-                order,
+                order: commit_order,
                 redo,
             } => {
-                self.participant.commit_count = self.participant.commit_count.max(order);
+                self.participant.commit_count = self.participant.commit_count.max(commit_order);
                 let redo_entry = RedoEntry {
                     transaction,
                     redo,
@@ -108,18 +108,23 @@ impl ThreePhase {
                 };
                 self.participant
                     .redo_log
-                    .get_or_insert_with(order, || redo_entry);
+                    .get_or_insert_with(commit_order, || redo_entry);
             }
-            Record::Checkpoint { state, open } => {
+            Record::Checkpoint {
+                state,
+                open: uncheckpointed_commits,
+            } => {
                 let redo_log = &mut self.participant.redo_log;
-                redo_log.retain(|_, redo_entry| open.contains(&redo_entry.transaction));
+                redo_log.retain(|_, redo_entry| {
+                    uncheckpointed_commits.contains(&redo_entry.transaction)
+                });
                 self.participant.checkpoint = Some((state, OldestRecord::new(lsn)));
             }
         }
     }
 
-    fn replay_decision(&mut self, transaction: Transaction, outcome: Outcome, order: u64) {
-        self.participant.commit_count = self.participant.commit_count.max(order);
+    fn replay_decision(&mut self, transaction: Transaction, outcome: Outcome, commit_order: u64) {
+        self.participant.commit_count = self.participant.commit_count.max(commit_order);
         let Some(participation) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
@@ -129,7 +134,7 @@ impl ThreePhase {
         match outcome {
             Outcome::Commit => {
                 participation.state = State::Committed {
-                    order,
+                    order: commit_order,
                     is_applied: true,
                 };
                 let redo = core::mem::take(&mut participation.redo);
@@ -142,7 +147,7 @@ impl ThreePhase {
                     is_applied: false,
                     record: participation.record,
                 };
-                self.participant.redo_log.insert(order, redo_entry);
+                self.participant.redo_log.insert(commit_order, redo_entry);
             }
             Outcome::Abort => {
                 // The log does not show whether the resource applied the abort. A read-only
@@ -212,7 +217,7 @@ impl ThreePhase {
             let state = state.clone();
             effects.emit(Event::Restore { state });
         }
-        for (order, redo_entry) in self.participant.redo_log.iter() {
+        for (commit_order, redo_entry) in self.participant.redo_log.iter() {
             let transaction = redo_entry.transaction;
             effects.emit(Event::Commit {
                 transaction,
@@ -223,7 +228,7 @@ impl ThreePhase {
                 && participation.outcome() == Some(Outcome::Commit)
             {
                 participation.state = State::Committed {
-                    order: *order,
+                    order: *commit_order,
                     is_applied: false,
                 };
             }

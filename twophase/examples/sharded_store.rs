@@ -79,7 +79,7 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
         ("get", keys) if !keys.is_empty() => {
             let items = store.await?.read(keys).await?;
             for (key, item) in keys.iter().zip(items) {
-                println!("{} = {}", key.escape_ascii(), show(&item));
+                println!("{} = {}", key.escape_ascii(), format_value(&item));
             }
             Ok(())
         }
@@ -92,8 +92,12 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
             });
             let mut steps = Vec::from(steps);
             let mut store = store.await?;
-            if let Some(name) = args.get(3) {
-                steps.extend(store.deduplication_steps(name, args[..3].join(" ")).await?);
+            if let Some(transfer_name) = args.get(3) {
+                steps.extend(
+                    store
+                        .deduplication_steps(transfer_name, args[..3].join(" "))
+                        .await?,
+                );
             }
             store.transact(steps).await
         }
@@ -153,10 +157,10 @@ impl Store {
     /// could not tell whether the money was moved.
     async fn deduplication_steps(
         &mut self,
-        name: &str,
+        transfer_name: &str,
         description: String,
     ) -> Result<[Step; 2], Box<dyn Error>> {
-        let key = Bytes::from(format!("moved/{name}"));
+        let key = Bytes::from(format!("moved/{transfer_name}"));
         let steps = [
             Step::Expect {
                 key: key.clone(),
@@ -170,7 +174,7 @@ impl Store {
         let items = self.read(&[key]).await?;
         match items.into_iter().find_map(|item| item.value) {
             Some(earlier_description) => Err(format!(
-                "{name} was moved before: {}",
+                "{transfer_name} was moved before: {}",
                 earlier_description.escape_ascii()
             )
             .into()),
@@ -190,13 +194,13 @@ impl Store {
         if new_item.value.is_some() {
             return Err(format!("{} has a value already", new_key.escape_ascii()).into());
         }
-        let expect = |key: &Bytes, item: &Item| Step::Expect {
+        let expect_unchanged = |key: &Bytes, item: &Item| Step::Expect {
             key: key.clone(),
             version: item.version,
         };
         self.transact(vec![
-            expect(old_key, old_item),
-            expect(new_key, new_item),
+            expect_unchanged(old_key, old_item),
+            expect_unchanged(new_key, new_item),
             Step::Delete {
                 key: old_key.clone(),
             },
@@ -209,7 +213,7 @@ impl Store {
     }
 }
 
-fn show(item: &Item) -> String {
+fn format_value(item: &Item) -> String {
     let value = item.value.as_ref();
     value.map_or("(none)".into(), |value| value.escape_ascii().to_string())
 }

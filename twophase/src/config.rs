@@ -69,6 +69,7 @@ pub struct Options {
     pub presumption: Presumption,
     /// Enables the read-only optimization: a participant with nothing to undo or redo skips the
     /// second phase. Default: on. Has no effect under [`Presumption::Nothing`].
+    #[doc(alias = "read_only_optimization")]
     pub read_only: bool,
     /// Enables one-phase commit: if a transaction has a single participant, the coordinator
     /// delegates the decision to it. Default: on.
@@ -79,6 +80,7 @@ pub struct Options {
     ///
     /// Work larger than 16 KiB is resent after a longer timeout (see
     /// [`vote_rounds`](Self::vote_rounds)), or when a lost connection is restored.
+    #[doc(alias = "resend_timeout")]
     pub resend: Duration,
     /// Number of `Prepare` rounds without any response from a participant after which the
     /// transaction is aborted. The coordinator keeps waiting for participants that respond that
@@ -94,21 +96,27 @@ pub struct Options {
     /// Each coordinator's oldest in-doubt transaction serves as a probe: its factor stays at 4 for
     /// 32 rounds and then doubles every 32 rounds. When the probe gets a response, the participant
     /// immediately inquires about the other transactions.
+    #[doc(alias = "inquiry_timeout")]
     pub inquire: Duration,
     /// Maximum number of transactions in flight at a coordinator. Further ones are rejected as
     /// busy. A participant accepts no new `Prepare` while it tracks twice the larger of this and
     /// `span_max`. At least 1. Default: 65,536.
+    #[doc(alias = "in_flight_transactions_max")]
     pub running_max: usize,
     /// Maximum number of transactions that may begin after the oldest one still in flight.
     /// Participants must retain their outcomes until that one has finished. At least 1. Default:
     /// 1,048,576.
+    #[doc(alias = "transaction_window_max")]
     pub span_max: u64,
     /// Number of outcomes that a coordinator retains for clients after all participants have
     /// acknowledged them. Default: 4,096.
+    #[doc(alias = "retained_outcomes_max")]
     pub remembered_max: usize,
     /// Number of records that one `Reclaim` may rewrite. At least 1. Default: 256.
+    #[doc(alias = "reclaim_records_max")]
     pub reclaim_step: usize,
     /// Limits of the bank that harnesses run on this protocol.
+    #[doc(alias = "service_limits")]
     pub service: Limits,
     /// The injected bug, if any.
     #[cfg(feature = "faults")]
@@ -228,6 +236,7 @@ impl Config {
 
     /// Whether this node may coordinate transactions.
     #[must_use]
+    #[doc(alias = "may_coordinate")]
     pub fn coordinates(&self) -> bool {
         self.options
             .coordinator
@@ -260,9 +269,9 @@ impl Config {
         work_bytes: usize,
         round: u32,
     ) -> RangeInclusive<Duration> {
-        let transit = transit_time(work_bytes).saturating_mul(1 << round.min(3));
+        let transit_allowance = transit_time(work_bytes).saturating_mul(1 << round.min(3));
         let resend_timeout = *backoff(self.options.resend, round).start();
-        let min_timeout = resend_timeout.saturating_add(transit);
+        let min_timeout = resend_timeout.saturating_add(transit_allowance);
         min_timeout..=min_timeout.saturating_mul(2)
     }
 }
@@ -305,6 +314,7 @@ pub enum PlantedBug {
     /// transaction that one participant has already committed.
     CommitBeforeDisk,
     /// Misuse of `Early`: the client is notified of a commit that is not yet durable.
+    #[doc(alias = "ClientNotifiedBeforeDisk")]
     WrongEarly,
     /// The coordinator forgets a commit after the first acknowledgement. A participant that is
     /// still in doubt is then told that the transaction aborted.
@@ -321,6 +331,7 @@ pub enum PlantedBug {
     /// addressed to another incarnation.
     AmnesiacVoter,
     /// A vote that times out counts as yes.
+    #[doc(alias = "VoteTimeoutCountsAsYes")]
     SilenceIsConsent,
     /// A client that asks for a forgotten outcome receives the presumption.
     PresumesForClients,

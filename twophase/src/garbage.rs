@@ -113,27 +113,32 @@ impl TwoPhase {
             .redo
             .iter()
             .filter(|(_, redo_entry)| redo_entry.is_applied);
-        let covered_orders = applied_commits.map(|(order, _)| *order).collect();
-        participant.pending_checkpoint = Some((state, covered_orders));
+        let covered_commit_orders = applied_commits
+            .map(|(commit_order, _)| *commit_order)
+            .collect();
+        participant.pending_checkpoint = Some((state, covered_commit_orders));
         true
     }
 
     /// Logs the pending checkpoint. Commits since it was accepted are listed as open.
     pub(crate) fn log_checkpoint(&mut self, effects: &mut Effects<Self>) {
         let participant = &mut self.participant;
-        let Some((state, covered_orders)) = participant.pending_checkpoint.take() else {
+        let Some((state, covered_commit_orders)) = participant.pending_checkpoint.take() else {
             return;
         };
         let redo_log = &mut participant.redo;
         // Both are sorted, so one pass suffices.
-        let mut covered_orders = covered_orders.into_iter().peekable();
-        redo_log.retain(|order, _| {
-            while covered_orders.next_if(|next| *next < order).is_some() {}
-            covered_orders.peek() != Some(&order)
+        let mut covered_commit_orders = covered_commit_orders.into_iter().peekable();
+        redo_log.retain(|commit_order, _| {
+            while covered_commit_orders
+                .next_if(|covered_order| *covered_order < commit_order)
+                .is_some()
+            {}
+            covered_commit_orders.peek() != Some(&commit_order)
         });
         participant
             .heuristic_commits
-            .retain(|_, order| redo_log.contains_key(order));
+            .retain(|_, commit_order| redo_log.contains_key(commit_order));
         let open_commits = self.participant.open_commits();
         let record = OldestRecord::new(effects.persist_lazily(Record::Checkpoint {
             state: state.clone(),
@@ -226,7 +231,7 @@ impl TwoPhase {
         let Participant {
             parts,
             in_doubt,
-            redo,
+            redo: redo_log,
             ..
         } = &mut self.participant;
         for transaction in in_doubt.iter().copied() {
@@ -260,7 +265,11 @@ impl TwoPhase {
                     outcome,
                     // Order 0 means that the resource already holds the commit, so it is not
                     // replayed.
-                    order: if redo.contains_key(&order) { order } else { 0 },
+                    order: if redo_log.contains_key(&order) {
+                        order
+                    } else {
+                        0
+                    },
                 });
             }
         }
@@ -296,7 +305,11 @@ impl TwoPhase {
             let transaction = *transaction;
             *record = OldestRecord::new(effects.persist_lazily(Record::Aborted { transaction }));
         }
-        let Participant { parts, redo, .. } = &mut self.participant;
+        let Participant {
+            parts,
+            redo: redo_log,
+            ..
+        } = &mut self.participant;
         for (transaction, participation) in parts.iter_mut() {
             let State::Committed {
                 one_phase: true,
@@ -307,8 +320,8 @@ impl TwoPhase {
             else {
                 continue;
             };
-            // A commit that is still in `redo` is rewritten by `rewrite_checkpoint_and_redo`.
-            if !decision_record.is_before(before_lsn) || redo.contains_key(order) {
+            // A commit that is still in `redo_log` is rewritten by `rewrite_checkpoint_and_redo`.
+            if !decision_record.is_before(before_lsn) || redo_log.contains_key(order) {
                 continue;
             }
             if !try_spend_budget(record_budget) {
@@ -340,8 +353,12 @@ impl TwoPhase {
                 open: open_commits,
             }));
         }
-        let Participant { parts, redo, .. } = &mut self.participant;
-        for (order, redo_entry) in redo.iter_mut() {
+        let Participant {
+            parts,
+            redo: redo_log,
+            ..
+        } = &mut self.participant;
+        for (commit_order, redo_entry) in redo_log.iter_mut() {
             if !redo_entry.record.is_before(before_lsn) {
                 continue;
             }
@@ -370,7 +387,7 @@ impl TwoPhase {
                 .record
                 .depend_on(effects.persist_lazily(Record::Committed {
                     transaction,
-                    order: *order,
+                    order: *commit_order,
                     redo: Some(redo_entry.redo.clone()),
                 }));
         }

@@ -41,10 +41,10 @@ enum Property {
 
 /// The durable history of one transaction.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-struct History {
-    prepared: BTreeSet<NodeId>,
-    committed: BTreeSet<NodeId>,
-    aborted: BTreeSet<NodeId>,
+struct TransactionHistory {
+    prepared_nodes: BTreeSet<NodeId>,
+    committed_nodes: BTreeSet<NodeId>,
+    aborted_nodes: BTreeSet<NodeId>,
     heuristic_nodes: BTreeSet<NodeId>,
     /// The coordinator's decision.
     decision: Option<Outcome>,
@@ -53,10 +53,10 @@ struct History {
     /// The participants that were asked, under presumed commit.
     asked_participants: Vec<NodeId>,
     /// The participants that have to acknowledge.
-    must_acknowledge: Vec<NodeId>,
+    participants_to_acknowledge: Vec<NodeId>,
     has_ended: bool,
     /// The read-only participants. Known only from their votes, because they log nothing.
-    read_only: BTreeSet<NodeId>,
+    read_only_voters: BTreeSet<NodeId>,
     /// The participants that have voted no, and in which incarnation.
     no_voters: BTreeMap<NodeId, Boot>,
     resource_outcomes: BTreeMap<NodeId, Outcome>,
@@ -65,22 +65,28 @@ struct History {
 /// Checks the invariants of one cluster. Each call touches one transaction.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct TwoPhaseInvariants {
-    transactions: BTreeMap<Transaction, History>,
+    transactions: BTreeMap<Transaction, TransactionHistory>,
     /// Transactions with new durable records since the last check. Properties that span several
     /// nodes are checked only after all their records have been observed.
     changed_transactions: BTreeSet<Transaction>,
     check_counts: [u64; 7],
 }
 
-impl History {
+impl TransactionHistory {
     fn outcome(&self) -> Option<Outcome> {
-        let committed_node = self.committed.difference(&self.heuristic_nodes).next();
+        let committed_node = self
+            .committed_nodes
+            .difference(&self.heuristic_nodes)
+            .next();
         self.decision.or(committed_node.map(|_| Outcome::Commit))
     }
 
     fn disagreement(&self) -> Option<String> {
-        let committed_node = self.committed.difference(&self.heuristic_nodes).next();
-        let aborted_node = self.aborted.difference(&self.heuristic_nodes).next();
+        let committed_node = self
+            .committed_nodes
+            .difference(&self.heuristic_nodes)
+            .next();
+        let aborted_node = self.aborted_nodes.difference(&self.heuristic_nodes).next();
         let contradicting_node = match self.decision {
             Some(Outcome::Commit) => aborted_node,
             Some(Outcome::Abort) => committed_node,
@@ -89,7 +95,7 @@ impl History {
         contradicting_node.map(|node| {
             format!(
                 "decided {:?}, committed at {:?}, aborted at {:?}; node {node} is in the wrong",
-                self.decision, self.committed, self.aborted
+                self.decision, self.committed_nodes, self.aborted_nodes
             )
         })
     }
@@ -97,11 +103,11 @@ impl History {
     /// A participant that must acknowledge the decision but has not logged the outcome yet.
     fn lagging_participant(&self) -> Option<NodeId> {
         let agreeing_nodes = match self.decision {
-            Some(Outcome::Commit) => &self.committed,
-            Some(Outcome::Abort) | None => &self.aborted,
+            Some(Outcome::Commit) => &self.committed_nodes,
+            Some(Outcome::Abort) | None => &self.aborted_nodes,
         };
-        let mut required_ackers = self.required_acks().iter().copied();
-        required_ackers.find(|node| {
+        let mut required_nodes = self.required_ackers().iter().copied();
+        required_nodes.find(|node| {
             !agreeing_nodes.contains(node)
                 && !self.heuristic_nodes.contains(node)
                 && !self.no_voters.contains_key(node)
@@ -109,24 +115,27 @@ impl History {
     }
 
     /// The participants that must acknowledge, according to the durable records.
-    fn required_acks(&self) -> &[NodeId] {
+    fn required_ackers(&self) -> &[NodeId] {
         match self.decision {
             // An abort under presumed commit is not forced, so assume all participants that were
             // asked.
             None => &self.asked_participants,
-            Some(_) => &self.must_acknowledge,
+            Some(_) => &self.participants_to_acknowledge,
         }
     }
 
     /// A participant whose vote is missing or no. There must be none if the decision is commit.
     fn missing_yes_vote(&self, transaction: Transaction) -> Option<NodeId> {
         let has_agreed = |node: &NodeId| {
-            self.prepared.contains(node)
-                || self.read_only.contains(node)
+            self.prepared_nodes.contains(node)
+                || self.read_only_voters.contains(node)
                 // The coordinator's vote to itself is not observable as a message.
-                || *node == transaction.coordinator && !self.must_acknowledge.contains(node)
+                || *node == transaction.coordinator && !self.participants_to_acknowledge.contains(node)
         };
-        let participants = self.asked_participants.iter().chain(&self.must_acknowledge);
+        let participants = self
+            .asked_participants
+            .iter()
+            .chain(&self.participants_to_acknowledge);
         let non_voter = participants.copied().find(|node| !has_agreed(node));
         non_voter.or(self.no_voters.keys().next().copied())
     }
@@ -149,7 +158,7 @@ impl TwoPhaseInvariants {
         })
     }
 
-    fn history_of(&mut self, transaction: Transaction) -> &mut History {
+    fn history_of(&mut self, transaction: Transaction) -> &mut TransactionHistory {
         self.transactions.entry(transaction).or_default()
     }
 
@@ -158,17 +167,21 @@ impl TwoPhaseInvariants {
             return Ok(());
         };
         let disagreement = history.disagreement();
-        let with_both_outcomes = history.committed.intersection(&history.aborted);
-        let unstable_node = with_both_outcomes
+        let nodes_with_both_outcomes = history.committed_nodes.intersection(&history.aborted_nodes);
+        let unstable_node = nodes_with_both_outcomes
             .copied()
             .find(|node| !history.heuristic_nodes.contains(node));
         let is_decision_reversed = history.is_decision_reversed;
         let is_commit = history.decision == Some(Outcome::Commit);
         let missing_voter = history.missing_yes_vote(transaction).filter(|_| is_commit);
         let is_ended_commit = history.has_ended && is_commit;
-        let lagging_node = history.must_acknowledge.iter().copied().find(|node| {
-            !history.committed.contains(node) && !history.heuristic_nodes.contains(node)
-        });
+        let lagging_node = history
+            .participants_to_acknowledge
+            .iter()
+            .copied()
+            .find(|node| {
+                !history.committed_nodes.contains(node) && !history.heuristic_nodes.contains(node)
+            });
         self.check(
             Property::Stability,
             unstable_node.is_none() && !is_decision_reversed,
@@ -232,7 +245,7 @@ impl TwoPhaseInvariants {
         // If no participant voted yes, the commit needs no record.
         let is_consistent = match outcome {
             Outcome::Commit => {
-                known_outcome == Some(Outcome::Commit) || history.prepared.is_empty()
+                known_outcome == Some(Outcome::Commit) || history.prepared_nodes.is_empty()
             }
             Outcome::Abort => known_outcome != Some(Outcome::Commit),
         };
@@ -286,19 +299,19 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
                     .decision
                     .is_some_and(|earlier_decision| earlier_decision != *outcome);
                 history.decision.get_or_insert(*outcome);
-                if history.must_acknowledge.is_empty() {
-                    history.must_acknowledge.clone_from(participants);
+                if history.participants_to_acknowledge.is_empty() {
+                    history.participants_to_acknowledge.clone_from(participants);
                 }
             }
             Record::End { .. } => history.has_ended = true,
             Record::Prepared { .. } => {
-                history.prepared.insert(node);
+                history.prepared_nodes.insert(node);
             }
             Record::Committed { .. } => {
-                history.committed.insert(node);
+                history.committed_nodes.insert(node);
             }
             Record::Aborted { .. } => {
-                history.aborted.insert(node);
+                history.aborted_nodes.insert(node);
             }
             Record::ByHand { .. } => {
                 history.heuristic_nodes.insert(node);
@@ -328,7 +341,7 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
                 }
                 match vote {
                     Ballot::Yes => {
-                        let is_valid = history.prepared.contains(&node);
+                        let is_valid = history.prepared_nodes.contains(&node);
                         self.check(Property::VoteIsPrepared, is_valid, || {
                             format!(
                                 "{transaction}: node {node} votes yes and is not prepared on disk"
@@ -337,14 +350,14 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
                     }
                     Ballot::No(_) => {
                         // Ignore a no vote that follows the commit or an earlier read-only vote.
-                        let voted_read_only = history.read_only.contains(&node);
+                        let voted_read_only = history.read_only_voters.contains(&node);
                         if history.outcome() != Some(Outcome::Commit) && !voted_read_only {
                             history.no_voters.insert(node, *boot);
                         }
                         Ok(())
                     }
                     Ballot::ReadOnly => {
-                        history.read_only.insert(node);
+                        history.read_only_voters.insert(node);
                         Ok(())
                     }
                 }
@@ -358,8 +371,8 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
                 let known_outcome = history.outcome();
                 // If every participant has the outcome, the inquiry was stale, and the presumption
                 // that responds to it is harmless.
-                let is_finished =
-                    history.lagging_participant().is_none() && !history.required_acks().is_empty();
+                let is_finished = history.lagging_participant().is_none()
+                    && !history.required_ackers().is_empty();
                 let is_valid = match outcome {
                     Outcome::Commit => known_outcome == Some(Outcome::Commit) || is_finished,
                     Outcome::Abort => known_outcome != Some(Outcome::Commit) || is_finished,
@@ -373,8 +386,8 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
             Message::Acknowledge { transaction } => {
                 let history = self.history_of(*transaction);
                 let is_commit = history.decision == Some(Outcome::Commit);
-                let is_valid =
-                    history.committed.contains(&node) || history.heuristic_nodes.contains(&node);
+                let is_valid = history.committed_nodes.contains(&node)
+                    || history.heuristic_nodes.contains(&node);
                 if !is_commit {
                     return Ok(());
                 }

@@ -15,6 +15,7 @@ pub(crate) const RESTARTED_REASON: &[u8] = b"restarted";
 
 /// A participant's vote.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[doc(alias = "ParticipantVote")]
 pub enum Ballot {
     /// The participant has durably stored everything that it needs to commit or abort.
     Yes,
@@ -109,6 +110,7 @@ pub enum Message {
         oldest_live: Transaction,
     },
     /// The response to [`Message::CommitOnePhase`].
+    #[doc(alias = "OnePhaseOutcome")]
     Ended {
         /// The transaction ID.
         transaction: Transaction,
@@ -139,6 +141,7 @@ pub enum Message {
     /// Requests a [`Message::Hello`]. Sent by a coordinator that does not know a participant's
     /// current incarnation or has lost its connection to it. It also prompts the participant to
     /// inquire, because its in-doubt transactions may have been decided in the meantime.
+    #[doc(alias = "RequestIncarnation")]
     Greet {},
     /// Announces the sender's current incarnation. Sent at startup, in response to
     /// [`Message::Greet`], and in response to a request addressed to another incarnation.

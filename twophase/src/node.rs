@@ -55,9 +55,9 @@ impl Protocol for TwoPhase {
         records: impl IntoIterator<Item = (Lsn, Record)>,
     ) -> Result<Self, RecoverError> {
         let forgets_boot = planted!(config, IdReused);
-        let id_boot = if forgets_boot { Boot(1) } else { boot };
+        let transaction_id_boot = if forgets_boot { Boot(1) } else { boot };
         let mut node = Self {
-            coordinator: Coordinator::new(config.node(), id_boot),
+            coordinator: Coordinator::new(config.node(), transaction_id_boot),
             participant: Participant::default(),
             local_messages: VecDeque::new(),
             known_boots: BTreeMap::from([(config.node(), boot)]),
@@ -78,8 +78,8 @@ impl Protocol for TwoPhase {
         *self.now = now;
         match input {
             Input::Start => {
-                self.participant.mark_in_doubt(now);
-                self.coordinator.mark_unconfirmed(now);
+                self.participant.reset_in_doubt_times(now);
+                self.coordinator.reset_decision_times(now);
                 self.start(effects);
             }
             Input::Receive { from, message } => {
@@ -87,10 +87,10 @@ impl Protocol for TwoPhase {
                 if from == own_id || !self.config.members().contains(from) {
                     self.counters.refused.strangers += 1;
                 } else {
-                    self.receive(from, message, effects);
+                    self.on_message(from, message, effects);
                 }
             }
-            Input::Request(request) => self.request(request, effects),
+            Input::Request(request) => self.on_request(request, effects),
             Input::Timer(Timer::Votes(transaction)) => self.on_vote_timeout(transaction, effects),
             Input::Timer(Timer::Acknowledgements(transaction)) => {
                 self.on_ack_timeout(transaction, effects);
@@ -105,7 +105,7 @@ impl Protocol for TwoPhase {
             Input::Reclaim(before_lsn) => self.on_reclaim(before_lsn, effects),
         }
         while let Some(message) = self.local_messages.pop_front() {
-            self.receive(self.config.node(), message, effects);
+            self.on_message(self.config.node(), message, effects);
         }
     }
 
@@ -119,7 +119,7 @@ impl Protocol for TwoPhase {
 }
 
 impl TwoPhase {
-    fn receive(&mut self, from: NodeId, message: Message, effects: &mut Effects<Self>) {
+    fn on_message(&mut self, from: NodeId, message: Message, effects: &mut Effects<Self>) {
         match message {
             Message::Prepare {
                 transaction,
@@ -206,7 +206,7 @@ impl TwoPhase {
         }
     }
 
-    fn request(&mut self, request: Request, effects: &mut Effects<Self>) {
+    fn on_request(&mut self, request: Request, effects: &mut Effects<Self>) {
         match request {
             Request::Begin { token, work } => self.on_begin(token, work, effects),
             Request::Vote { transaction, vote } => {

@@ -68,8 +68,8 @@ impl TwoPhase {
     /// Whether the coordinator has restarted since it delegated the decision. It then has no record
     /// of the delegation, and treats the transaction as finished.
     fn is_abandoned(&self, transaction: Transaction) -> bool {
-        let boot = self.known_boots.get(&transaction.coordinator);
-        boot.is_some_and(|boot| *boot > transaction.boot)
+        let coordinator_boot = self.known_boots.get(&transaction.coordinator);
+        coordinator_boot.is_some_and(|coordinator_boot| *coordinator_boot > transaction.boot)
     }
 
     /// Aborts the one-phase transactions still in progress that an older incarnation of
@@ -77,14 +77,14 @@ impl TwoPhase {
     pub(crate) fn abort_abandoned(
         &mut self,
         coordinator: NodeId,
-        boot: Boot,
+        coordinator_boot: Boot,
         effects: &mut Effects<Self>,
     ) {
         let is_working = |participation: &Part| {
             matches!(participation.state, State::Working { one_phase: true })
         };
         let older_id_range = transaction_lower_bound(coordinator, Boot(0))
-            ..transaction_lower_bound(coordinator, boot);
+            ..transaction_lower_bound(coordinator, coordinator_boot);
         let older_transactions = self.participant.parts.range(older_id_range);
         let abandoned_transactions: Vec<Transaction> = older_transactions
             .filter(|(_, participation)| is_working(participation))

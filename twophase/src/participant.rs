@@ -36,7 +36,8 @@ impl TwoPhase {
             };
         }
         let own_id = self.config.node();
-        let Some((_, boot)) = participants.iter().find(|(node, _)| *node == own_id) else {
+        let Some((_, addressed_boot)) = participants.iter().find(|(node, _)| *node == own_id)
+        else {
             self.counters.refused.foreign_transactions += 1;
             return;
         };
@@ -44,7 +45,7 @@ impl TwoPhase {
             // A late `Prepare`: the coordinator has already forgotten the transaction.
             return;
         }
-        if *boot != self.boot && !planted!(self.config, LatePrepare) {
+        if *addressed_boot != self.boot && !planted!(self.config, LatePrepare) {
             // The request is addressed to another incarnation, and this one may have forgotten what
             // that one did with the transaction. Announce the current incarnation instead of
             // voting.

@@ -127,7 +127,7 @@ const COMMIT_OVERHEAD_BYTES: usize = 128;
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct RedoLog {
     entries: SequenceMap<u64, RedoEntry>,
-    bytes: usize,
+    redo_bytes: usize,
 }
 
 impl Deref for RedoLog {
@@ -141,30 +141,31 @@ impl Deref for RedoLog {
 impl RedoLog {
     /// The approximate log space of the commits.
     pub(crate) fn log_bytes(&self) -> usize {
-        self.bytes + COMMIT_OVERHEAD_BYTES * self.entries.len()
+        self.redo_bytes + COMMIT_OVERHEAD_BYTES * self.entries.len()
     }
 
-    pub(crate) fn insert(&mut self, order: u64, entry: RedoEntry) {
-        self.bytes += entry.redo.len();
-        if let Some(replaced_entry) = self.entries.insert(order, entry) {
-            self.bytes -= replaced_entry.redo.len();
+    pub(crate) fn insert(&mut self, commit_order: u64, entry: RedoEntry) {
+        self.redo_bytes += entry.redo.len();
+        if let Some(replaced_entry) = self.entries.insert(commit_order, entry) {
+            self.redo_bytes -= replaced_entry.redo.len();
         }
     }
 
-    pub(crate) fn remove(&mut self, order: u64) -> Option<RedoEntry> {
-        let entry = self.entries.remove(&order)?;
-        self.bytes -= entry.redo.len();
+    pub(crate) fn remove(&mut self, commit_order: u64) -> Option<RedoEntry> {
+        let entry = self.entries.remove(&commit_order)?;
+        self.redo_bytes -= entry.redo.len();
         Some(entry)
     }
 
-    pub(crate) fn retain(&mut self, mut keep: impl FnMut(u64, &RedoEntry) -> bool) {
-        self.entries.retain(|order, entry| keep(*order, entry));
-        self.bytes = self.entries.values().map(|entry| entry.redo.len()).sum();
+    pub(crate) fn retain(&mut self, mut should_keep: impl FnMut(u64, &RedoEntry) -> bool) {
+        self.entries
+            .retain(|commit_order, entry| should_keep(*commit_order, entry));
+        self.redo_bytes = self.entries.values().map(|entry| entry.redo.len()).sum();
     }
 
     /// The caller must not change the redo data.
-    pub(crate) fn get_mut(&mut self, order: u64) -> Option<&mut RedoEntry> {
-        self.entries.get_mut(&order)
+    pub(crate) fn get_mut(&mut self, commit_order: u64) -> Option<&mut RedoEntry> {
+        self.entries.get_mut(&commit_order)
     }
 
     /// The caller must not change the redo data.
@@ -207,7 +208,7 @@ impl Participant {
     }
 
     /// Marks the recovered in-doubt transactions as in doubt since `now`, the startup time.
-    pub(crate) fn mark_in_doubt(&mut self, now: Time) {
+    pub(crate) fn reset_in_doubt_times(&mut self, now: Time) {
         for participation in self.parts.values_mut() {
             if let State::Prepared(in_doubt_state) | State::Heuristic { in_doubt_state, .. } =
                 &mut participation.state

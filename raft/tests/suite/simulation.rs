@@ -47,22 +47,22 @@ fn members_change_leaders_hand_over_and_reads_are_served() {
         "ReadReady",
         "ReadIndexed", // at nodes that do not lead
     ];
-    let mut counts = [0_u64; 6];
+    let mut match_counts = [0_u64; 6];
     for seed in 0..40 {
         let outcome = run::<Raft>(seed, &traced_settings);
         assert!(outcome.violation.is_none(), "{}", replay_hint(&outcome));
         for line in outcome.trace.iter().map(ToString::to_string) {
-            for (count, pattern) in counts.iter_mut().zip(trace_patterns) {
+            for (count, pattern) in match_counts.iter_mut().zip(trace_patterns) {
                 let is_non_membership_append =
                     pattern.starts_with("Append") && !line.contains(" Membership ");
                 *count += u64::from(line.contains(pattern) && !is_non_membership_append);
             }
         }
     }
-    println!("40 seeds: {trace_patterns:?} {counts:?}");
+    println!("40 seeds: {trace_patterns:?} {match_counts:?}");
     assert!(
-        counts.iter().all(|count| *count > 40),
-        "{trace_patterns:?} {counts:?}"
+        match_counts.iter().all(|count| *count > 40),
+        "{trace_patterns:?} {match_counts:?}"
     );
 }
 
@@ -88,12 +88,16 @@ consensus_core::contract_tests! { replicated_log for Raft:
 #[test]
 fn a_failure_while_nodes_are_replaced_names_the_seeds_that_repeat_it() {
     // No configuration allows it.
-    let adjust = |options: &mut raft::Options, _| options.heartbeat = Duration::ZERO;
+    let set_zero_heartbeat = |options: &mut raft::Options, _| options.heartbeat = Duration::ZERO;
     for seed in [3, 4] {
-        let test = || {
-            replicated_log::nodes_may_be_replaced_under_faults::<Raft>(seed..seed + 1, 0..0, adjust)
+        let run_test = || {
+            replicated_log::nodes_may_be_replaced_under_faults::<Raft>(
+                seed..seed + 1,
+                0..0,
+                set_zero_heartbeat,
+            )
         };
-        let panic = catch_unwind(test).expect_err("it does not start");
+        let panic = catch_unwind(run_test).expect_err("it does not start");
         let panic_message = panic.downcast::<String>().expect("a text");
         let expected_hint = format!("replay with the seeds {seed}..{}", seed + 1);
         assert!(panic_message.ends_with(&expected_hint), "{panic_message}");
@@ -113,27 +117,29 @@ fn a_node_that_lacks_few_entries_is_sent_no_snapshot() {
     };
     for seed in 0..100 {
         let mut active_transfers = BTreeSet::new();
-        let watch = move |_, world: &World<Raft>, node: NodeId| {
+        let check_snapshot_transfers = move |_, world: &World<Raft>, node: NodeId| {
             let view = |node| world.protocol(node).and_then(Algorithm::view);
-            let Some(leader) = view(node) else { return };
-            for peer in &leader.peers {
+            let Some(leader_view) = view(node) else {
+                return;
+            };
+            for peer in &leader_view.peers {
                 if !peer.snapshot {
                     active_transfers.remove(&(node, peer.node));
                 } else if active_transfers.insert((node, peer.node))
-                    && let Some(follower) = view(peer.node)
+                    && let Some(follower_view) = view(peer.node)
                 {
                     assert!(
-                        follower.commit < leader.base,
+                        follower_view.commit < leader_view.base,
                         "node {node} holds entries from {} on, and sends node {} a snapshot, which has committed {}",
-                        leader.base.next(),
+                        leader_view.base.next(),
                         peer.node,
-                        follower.commit
+                        follower_view.commit
                     );
                 }
             }
         };
         let options = RunOptions::<Raft>::new(&settings).with_adjustment(retain_entries);
-        let outcome = simulate(seed, options.with_watch(watch)).outcome;
+        let outcome = simulate(seed, options.with_watch(check_snapshot_transfers)).outcome;
         assert!(outcome.violation.is_none(), "{}", replay_hint(&outcome));
     }
 }
@@ -162,17 +168,17 @@ fn a_leader_shows_healthy_followers_as_active_at_any_time() {
         ..Laboratory::default()
     };
     let mut world = laboratory.world::<Raft>().expect("it starts");
-    let mut observations = 0;
+    let mut observation_count = 0;
     let deadline = world.now() + Duration::from_secs(1);
     while world.next().is_some_and(|next| next <= deadline) {
         world.step().expect("no violation");
         let views = (1..=3).filter_map(|node| world.protocol(NodeId(node))?.view());
         for peer in views.flat_map(|view| view.peers) {
             assert_eq!(peer.active, Some(true), "{peer:?} at {:?}", world.now());
-            observations += 1;
+            observation_count += 1;
         }
     }
-    assert!(observations > 100, "{observations} looks");
+    assert!(observation_count > 100, "{observation_count} looks");
 }
 
 #[cfg(feature = "faults")]
@@ -199,11 +205,11 @@ mod planted {
     fn planted_bugs_are_found_within_their_seeds() {
         let mut undetected_bugs = Vec::new();
         for (fault, seed_count, min_failures) in SEED_BUDGETS {
-            let plant = |options: &mut raft::Options| {
+            let plant_bug = |options: &mut raft::Options| {
                 options.fault = Some(fault);
             };
             let failures = (0..seed_count).filter_map(|seed| {
-                let outcome = run_with::<Raft>(seed, &Settings::default(), &plant, None);
+                let outcome = run_with::<Raft>(seed, &Settings::default(), &plant_bug, None);
                 let violation = outcome.violation?;
                 (violation.property != "liveness").then_some((seed, violation.property))
             });
@@ -233,15 +239,15 @@ fn the_released_entry_points_take_the_steps_of_their_replacements() {
         || RunOptions::<Raft>::new(settings),
         sim::OperatorRun::<Raft>::default,
     );
-    let quiesce: fn(&mut Raft) = |node| Protocol::may_rest(node, 1);
+    let allow_quiescence: fn(&mut Raft) = |node| Protocol::may_rest(node, 1);
     for (deprecated_outcome, options) in [
         (
             sim::run_watched::<Raft>(1, settings, &|_| {}, None, Some(Box::new(|_, _| {}))),
             options(),
         ),
         (
-            sim::run_hosted(1, settings, &|_| {}, quiesce, None, None),
-            options().with_quiescence(quiesce),
+            sim::run_hosted(1, settings, &|_| {}, allow_quiescence, None, None),
+            options().with_quiescence(allow_quiescence),
         ),
         (
             sim::run_groups::<Raft>(1, settings, 2, &|_| {}, None),

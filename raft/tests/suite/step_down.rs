@@ -31,13 +31,17 @@ fn the_messages_of_a_leader_that_has_stepped_down_delay_no_election() {
         world.cut(*follower, old_leader);
     }
     let mut step_deadline = world.now();
-    for bytes in 1..=500 {
+    for transferred_bytes in 1..=500 {
         step_deadline = step_deadline + Duration::from_millis(20);
         while world.next().is_some_and(|next| next <= step_deadline) {
             world.step().expect("no violation");
         }
         let (peer, id) = (old_leader, SnapshotId(1));
-        let progress_report = Request::SnapshotProgress { peer, id, bytes };
+        let progress_report = Request::SnapshotProgress {
+            peer,
+            id,
+            bytes: transferred_bytes,
+        };
         let node_index = usize::from(followers[0].0) - 1;
         let input_result = world.input(node_index, Input::Request(progress_report));
         input_result.expect("no violation");
@@ -45,7 +49,10 @@ fn the_messages_of_a_leader_that_has_stepped_down_delay_no_election() {
         if new_leader.is_some_and(|new_leader| new_leader != old_leader)
             && new_leader == leader_known_to(&world, followers[1])
         {
-            assert!(bytes > 50, "bytes that move are contact, for a while");
+            assert!(
+                transferred_bytes > 50,
+                "bytes that move are contact, for a while"
+            );
             return;
         }
     }

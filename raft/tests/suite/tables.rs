@@ -12,7 +12,7 @@ use raft::{Message, Record, Role, Timer};
 /// A log whose entries have these terms.
 fn log_with_terms(terms: &[u64]) -> Vec<Record> {
     let mut previous_term = 0;
-    let entry = |(position, term): (usize, &u64)| {
+    let append_record = |(position, term): (usize, &u64)| {
         let run_position = Place {
             first: Index(position as u64 + 1),
             epoch: Epoch::of_term(*term),
@@ -22,7 +22,7 @@ fn log_with_terms(terms: &[u64]) -> Vec<Record> {
         let run = Run::single(run_position, term.to_string().as_bytes());
         Record::Append { run }
     };
-    terms.iter().enumerate().map(entry).collect()
+    terms.iter().enumerate().map(append_record).collect()
 }
 
 fn hard_state(term: u64) -> Record {
@@ -34,25 +34,30 @@ fn hard_state(term: u64) -> Record {
 #[test]
 fn rf08_the_last_term_decides_then_the_length() {
     let mut granted_count = 0;
-    for (voter_term, voter_last) in (1..=4).flat_map(|t| (1..=4).map(move |i| (t, i))) {
-        for (term, last) in (1..=4).flat_map(|t| (1..=4).map(move |i| (t, i))) {
-            for pre in [false, true] {
+    for (voter_last_term, voter_last_index) in (1..=4).flat_map(|t| (1..=4).map(move |i| (t, i))) {
+        for (candidate_last_term, candidate_last_index) in
+            (1..=4).flat_map(|t| (1..=4).map(move |i| (t, i)))
+        {
+            for is_pre_vote in [false, true] {
                 let mut records = vec![hard_state(7)];
-                records.extend(log_with_terms(&vec![voter_term; voter_last as usize]));
+                records.extend(log_with_terms(&vec![
+                    voter_last_term;
+                    voter_last_index as usize
+                ]));
                 let mut voter = Node::with_records(config(1, 3), records);
                 voter.receive(
                     2,
                     Message::RequestVote {
                         term: 9,
-                        last: Index(last),
-                        last_term: term,
-                        pre,
+                        last: Index(candidate_last_index),
+                        last_term: candidate_last_term,
+                        pre: is_pre_vote,
                         transfer: false,
                     },
                 );
-                let is_up_to_date = match term.cmp(&voter_term) {
+                let is_up_to_date = match candidate_last_term.cmp(&voter_last_term) {
                     std::cmp::Ordering::Less => false,
-                    std::cmp::Ordering::Equal => last >= voter_last,
+                    std::cmp::Ordering::Equal => candidate_last_index >= voter_last_index,
                     std::cmp::Ordering::Greater => true,
                 };
                 let is_granted = voter.take_sent().iter().any(|(to, message)| {
@@ -60,7 +65,7 @@ fn rf08_the_last_term_decides_then_the_length() {
                 });
                 assert_eq!(
                     is_granted, is_up_to_date,
-                    "[{last}:{term}] asks [{voter_last}:{voter_term}]"
+                    "[{candidate_last_index}:{candidate_last_term}] asks [{voter_last_index}:{voter_last_term}]"
                 );
                 granted_count += u32::from(is_granted);
             }
@@ -105,7 +110,7 @@ fn manifest(index: u64) -> Box<Manifest> {
 
 /// One message of every kind, of term 2, that a leader of term 1 may get.
 fn higher_term_messages() -> Vec<Message> {
-    let (term, last, index, commit) = (2, Index(1), Index(1), Index(1));
+    let (term, last_index, index, commit) = (2, Index(1), Index(1), Index(1));
     let run_position = Place {
         first: Index(2),
         epoch: Epoch::of_term(2),
@@ -113,17 +118,17 @@ fn higher_term_messages() -> Vec<Message> {
         kind: EntryKind::Noop,
     };
     let run = Run::single(run_position, b"");
-    let vote = |pre| Message::Vote {
+    let denied_vote = |is_pre_vote| Message::Vote {
         term,
         granted: false,
-        pre,
+        pre: is_pre_vote,
     };
     vec![
-        vote(false),
-        vote(true),
+        denied_vote(false),
+        denied_vote(true),
         Message::RequestVote {
             term,
-            last,
+            last: last_index,
             last_term: 1,
             pre: false,
             transfer: true,
@@ -150,7 +155,10 @@ fn higher_term_messages() -> Vec<Message> {
             term,
             manifest: manifest(1),
         },
-        Message::TimeoutNow { term, last },
+        Message::TimeoutNow {
+            term,
+            last: last_index,
+        },
         Message::ReadIndex {
             term,
             boot: Boot(1),
@@ -205,7 +213,7 @@ fn rf34_every_message_of_a_higher_term_ends_leadership() {
         assert!(!leader.events.iter().any(is_read_ready), "{message:?}");
         let is_rejected = leader.events.iter().any(|event| {
             let token = Some(Token(3));
-            matches!(event, Event::Rejected { token: t, reason: Reason::NotLeader { .. } } if *t == token)
+            matches!(event, Event::Rejected { token: rejected_token, reason: Reason::NotLeader { .. } } if *rejected_token == token)
         });
         assert!(is_rejected, "{message:?}: {:?}", leader.events);
     }
@@ -264,20 +272,21 @@ fn repair_and_count_rejections(leader_terms: &[u64], follower_terms: &[u64]) -> 
         .max()
         .copied()
         .unwrap_or(0);
-    let node = |(id, terms)| {
+    let start_node = |(id, terms)| {
         let mut records = log_with_terms(terms);
         records.push(hard_state(max_term));
         Node::with_records(config(id, 3), records)
     };
     let mut group = Group(
         [(1, leader_terms), (2, follower_terms), (3, leader_terms)]
-            .map(node)
+            .map(start_node)
             .into(),
     );
-    let mut rejections = 0;
+    let mut rejection_count = 0;
     group.campaign(1);
     group.settle(|from, message| {
-        rejections += usize::from(from == NodeId(2) && matches!(message, Message::Conflict { .. }));
+        rejection_count +=
+            usize::from(from == NodeId(2) && matches!(message, Message::Conflict { .. }));
     });
     let committed_entries = |node: &Node| -> Vec<(Index, Vec<u8>)> {
         let runs = node.events.iter().filter_map(|event| match event {
@@ -307,7 +316,7 @@ fn repair_and_count_rejections(leader_terms: &[u64], follower_terms: &[u64]) -> 
         committed_1, committed_3,
         "{leader_terms:?} over {follower_terms:?}"
     );
-    rejections
+    rejection_count
 }
 
 /// The number of terms in either log. Each rejection rules out one of them.
@@ -328,13 +337,13 @@ fn rf43_figure_7_is_repaired_in_as_many_steps_as_terms() {
         (&[1, 1, 1, 4, 4, 4, 4], 1),
         (&[1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3], 1),
     ];
-    for (follower_terms, rejections) in cases {
+    for (follower_terms, rejection_count) in cases {
         assert_eq!(
             repair_and_count_rejections(&leader_terms, follower_terms),
-            rejections,
+            rejection_count,
             "{follower_terms:?}"
         );
-        assert!(rejections <= distinct_term_count([&leader_terms, follower_terms]));
+        assert!(rejection_count <= distinct_term_count([&leader_terms, follower_terms]));
     }
 }
 
@@ -372,12 +381,12 @@ fn rf43_every_pair_of_logs_is_repaired_in_as_many_steps_as_terms() {
             }) {
                 continue;
             }
-            let rejections = repair_and_count_rejections(&leader_terms, &follower_terms);
+            let rejection_count = repair_and_count_rejections(&leader_terms, &follower_terms);
             assert!(
-                rejections <= distinct_term_count([&leader_terms, &follower_terms]),
-                "{leader_terms:?} over {follower_terms:?}: {rejections}"
+                rejection_count <= distinct_term_count([&leader_terms, &follower_terms]),
+                "{leader_terms:?} over {follower_terms:?}: {rejection_count}"
             );
-            (pair_count, max_rejections) = (pair_count + 1, max_rejections.max(rejections));
+            (pair_count, max_rejections) = (pair_count + 1, max_rejections.max(rejection_count));
         }
     }
     println!("{pair_count} pairs, {max_rejections} rejections at most");
@@ -393,7 +402,7 @@ fn compacted_disk() -> (Disk, Vec<(Lsn, Lsn)>) {
     config.keep_bytes = 0;
     let mut node = Node::with_records(config, []);
     node.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
-    let mut steps = Vec::new();
+    let mut written_and_released_lsns = Vec::new();
     let mut last_index = 1;
     for round in 0..3 {
         for command_index in 0..70_u64 {
@@ -405,9 +414,10 @@ fn compacted_disk() -> (Disk, Vec<(Lsn, Lsn)>) {
         node.batch([Input::Reclaim(
             last_written_lsn(&node).expect("something").next(),
         )]);
-        steps.push((last_written_lsn(&node).expect("something"), node.released));
+        written_and_released_lsns
+            .push((last_written_lsn(&node).expect("something"), node.released));
     }
-    (node.disk.into_iter().collect(), steps)
+    (node.disk.into_iter().collect(), written_and_released_lsns)
 }
 
 fn recover_log_range(disk: &[(Lsn, Record)]) -> Result<(Index, Index), String> {
@@ -422,10 +432,12 @@ fn recover_log_range(disk: &[(Lsn, Record)]) -> Result<(Index, Index), String> {
 /// before, and loses nothing durable. A log that starts after a gap is reported as corrupt.
 #[test]
 fn rf83_every_order_of_snapshot_and_compaction_boots_and_a_gap_does_not() {
-    let (disk, steps) = compacted_disk();
+    let (disk, compaction_steps) = compacted_disk();
     let mut checked_count = 0;
     for (position, (lsn, record)) in disk.iter().enumerate() {
-        let past_steps = steps.iter().filter(|(written_lsn, _)| written_lsn <= lsn);
+        let past_steps = compaction_steps
+            .iter()
+            .filter(|(written_lsn, _)| written_lsn <= lsn);
         let released_lsn = past_steps.map(|(_, released_lsn)| *released_lsn).max();
         let released_lsn = released_lsn.unwrap_or(Lsn(1));
         let written_records = &disk[..=position];
@@ -435,32 +447,32 @@ fn rf83_every_order_of_snapshot_and_compaction_boots_and_a_gap_does_not() {
                 Record::Append { run } => run.last(),
                 _ => last_index,
             });
-        let snapshots = written_records
+        let snapshot_indexes = written_records
             .iter()
             .filter_map(|(_, record)| match record {
                 Record::Snapshot { manifest } => Some(manifest.index),
                 _ => None,
             });
-        let newest_snapshot = snapshots.max().unwrap_or(Index::ZERO);
+        let newest_snapshot_index = snapshot_indexes.max().unwrap_or(Index::ZERO);
         // The disk may have deleted anything from none to all of the released records.
-        for from in [Lsn(1), Lsn(released_lsn.0 / 2), released_lsn] {
+        for first_retained_lsn in [Lsn(1), Lsn(released_lsn.0 / 2), released_lsn] {
             let retained_records: Vec<_> = written_records
                 .iter()
-                .filter(|(lsn, _)| *lsn >= from)
+                .filter(|(lsn, _)| *lsn >= first_retained_lsn)
                 .cloned()
                 .collect();
             let recovered_range = recover_log_range(&retained_records);
             assert_eq!(
                 recovered_range,
-                Ok((newest_snapshot, last_index)),
-                "from {from} to {lsn}: {record:?}"
+                Ok((newest_snapshot_index, last_index)),
+                "from {first_retained_lsn} to {lsn}: {record:?}"
             );
             checked_count += 1;
         }
     }
     assert!(checked_count > 600, "{checked_count}");
     // Drop one entry more than was released.
-    let (written_lsn, released_lsn) = steps[0];
+    let (written_lsn, released_lsn) = compaction_steps[0];
     let recover_without = |dropped_count: usize| {
         let retained_records = disk
             .iter()

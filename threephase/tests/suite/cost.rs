@@ -34,14 +34,14 @@ fn measure_cost(
         settle: MESSAGE_DELAY * 50,
         ..Laboratory::default()
     };
-    let vote = |i: u16| match all_vote_yes || i + 1 < participant_count {
+    let vote_of = |i: u16| match all_vote_yes || i + 1 < participant_count {
         true => Vote::Yes { redo: Bytes::new() },
         false => Vote::No {
             reason: Bytes::new(),
         },
     };
     let votes: Vec<_> = (0..participant_count)
-        .map(|i| (NodeId(first_participant + i), vote(i)))
+        .map(|i| (NodeId(first_participant + i), vote_of(i)))
         .collect();
     let cost = laboratory.transact::<ThreePhase>(&votes);
     cost.expect("nothing stands in the way")
@@ -58,7 +58,13 @@ fn delays_and_syncs(elapsed: Duration) -> (u128, u128) {
 fn counts_per_node(cost: &Bill) -> Vec<(u64, u64, u64)> {
     let counts = cost.counts.iter();
     counts
-        .map(|node| (node.records, node.forced, node.messages))
+        .map(|node_counts| {
+            (
+                node_counts.records,
+                node_counts.forced,
+                node_counts.messages,
+            )
+        })
         .collect()
 }
 
@@ -66,9 +72,9 @@ fn counts_per_node(cost: &Bill) -> Vec<(u64, u64, u64)> {
 /// decides after 4 delays, participants know after 5.
 #[test]
 fn a_separate_coordinator_takes_five_delays_and_six_messages_per_participant() {
-    for n in [3, 5, 7] {
-        let cost = measure_cost(Mode::Classic, 2, n, true);
-        let n = u64::from(n);
+    for participant_count in [3, 5, 7] {
+        let cost = measure_cost(Mode::Classic, 2, participant_count, true);
+        let participant_count = u64::from(participant_count);
         assert_eq!(cost.outcome, Some(Outcome::Commit));
         // A vote, a pre-commit and the decision, one after the other.
         assert_eq!(
@@ -79,14 +85,14 @@ fn a_separate_coordinator_takes_five_delays_and_six_messages_per_participant() {
             ((4, 3), (5, 4))
         );
         // N votes, N pre-commits and the decision.
-        assert_eq!(cost.writes_answered, 2 * n + 1);
-        assert_eq!(cost.messages_known, 5 * n);
-        assert_eq!(cost.messages(), 6 * n);
+        assert_eq!(cost.writes_answered, 2 * participant_count + 1);
+        assert_eq!(cost.messages_known, 5 * participant_count);
+        assert_eq!(cost.messages(), 6 * participant_count);
         // The coordinator forces the decision and writes the end record lazily. Each participant
         // forces its vote, pre-commit and commit.
-        let mut expected = vec![(2, 1, 3 * n)];
-        expected.resize(cost.counts.len(), (3, 3, 3));
-        assert_eq!(counts_per_node(&cost), expected);
+        let mut expected_counts = vec![(2, 1, 3 * participant_count)];
+        expected_counts.resize(cost.counts.len(), (3, 3, 3));
+        assert_eq!(counts_per_node(&cost), expected_counts);
     }
 }
 
@@ -95,9 +101,9 @@ fn a_separate_coordinator_takes_five_delays_and_six_messages_per_participant() {
 /// the coordinator's own is written.
 #[test]
 fn a_co_located_coordinator_saves_one_message_per_round() {
-    for n in [3, 5, 7] {
-        let cost = measure_cost(Mode::Classic, 1, n, true);
-        let n = u64::from(n);
+    for participant_count in [3, 5, 7] {
+        let cost = measure_cost(Mode::Classic, 1, participant_count, true);
+        let participant_count = u64::from(participant_count);
         assert_eq!(cost.outcome, Some(Outcome::Commit));
         assert_eq!(
             (
@@ -106,20 +112,20 @@ fn a_co_located_coordinator_saves_one_message_per_round() {
             ),
             ((4, 3), (5, 4))
         );
-        assert_eq!(cost.writes_answered, 2 * n + 1);
-        assert_eq!(cost.messages_known, 5 * (n - 1));
-        assert_eq!(cost.messages(), 6 * (n - 1));
+        assert_eq!(cost.writes_answered, 2 * participant_count + 1);
+        assert_eq!(cost.messages_known, 5 * (participant_count - 1));
+        assert_eq!(cost.messages(), 6 * (participant_count - 1));
     }
 }
 
 /// With quorums the failure-free run sends the same messages, and decides as early.
 #[test]
 fn quorum_mode_costs_no_extra_messages() {
-    for n in [3, 5, 7] {
+    for participant_count in [3, 5, 7] {
         for first_participant in [1, 2] {
             let (quorum_cost, classic_cost) = (
-                measure_cost(Mode::Quorum, first_participant, n, true),
-                measure_cost(Mode::Classic, first_participant, n, true),
+                measure_cost(Mode::Quorum, first_participant, participant_count, true),
+                measure_cost(Mode::Classic, first_participant, participant_count, true),
             );
             assert_eq!(quorum_cost.outcome, Some(Outcome::Commit));
             assert_eq!(quorum_cost.messages(), classic_cost.messages());
@@ -139,8 +145,8 @@ fn quorum_mode_costs_no_extra_messages() {
 /// that voted no writes a record.
 #[test]
 fn an_abort_costs_one_phase_and_no_record_at_the_coordinator() {
-    for n in [3, 5, 7] {
-        let cost = measure_cost(Mode::Classic, 2, n, false);
+    for participant_count in [3, 5, 7] {
+        let cost = measure_cost(Mode::Classic, 2, participant_count, false);
         assert_eq!(cost.outcome, Some(Outcome::Abort));
         let counts = counts_per_node(&cost);
         assert_eq!((counts[0].0, counts[0].1), (0, 0));
@@ -152,6 +158,6 @@ fn an_abort_costs_one_phase_and_no_record_at_the_coordinator() {
             yes_voter_counts.iter().all(|(_, forced, _)| *forced == 2),
             "{counts:?}"
         );
-        assert_eq!(cost.messages(), 4 * u64::from(n));
+        assert_eq!(cost.messages(), 4 * u64::from(participant_count));
     }
 }

@@ -10,12 +10,13 @@ use threephase::{Message, Mode, Options, PlantedBug, ThreePhase, Timer};
 
 type Cluster = manual_cluster::Cluster<ThreePhase>;
 
-const T: Transaction = first(1);
+const TRANSACTION: Transaction = first(1);
 
 /// Delivers the matching message in flight from `from` to `to`.
 fn deliver(cluster: &mut Cluster, from: u16, to: u16, predicate: fn(&Message) -> bool) {
-    let is_match =
-        |(f, t, message): &(u16, u16, Message)| (*f, *t) == (from, to) && predicate(message);
+    let is_match = |(sender, receiver, message): &(u16, u16, Message)| {
+        (*sender, *receiver) == (from, to) && predicate(message)
+    };
     let position = cluster.network.iter().position(is_match);
     let envelope = cluster.network.remove(position.expect("it is in flight"));
     cluster.network.insert(0, envelope);
@@ -42,7 +43,7 @@ fn cluster_with_election_started(fault: Option<PlantedBug>) -> Cluster {
         });
         deliver(&mut cluster, node, 1, |m| matches!(m, Message::Vote { .. }));
     }
-    cluster.expire(2, Timer::Participant(T));
+    cluster.expire(2, Timer::Participant(TRANSACTION));
     deliver(&mut cluster, 2, 3, |m| matches!(m, Message::Elect { .. }));
     cluster
 }
@@ -59,7 +60,7 @@ fn cluster_with_pre_commit_after_report(fault: Option<PlantedBug>) -> Cluster {
 /// Node 2 handles the report, and node 3 the resulting message.
 fn finish_election_with_abort(cluster: &mut Cluster) {
     deliver(cluster, 3, 2, |m| matches!(m, Message::Report { .. }));
-    cluster.expire(2, Timer::Election(T));
+    cluster.expire(2, Timer::Election(TRANSACTION));
     deliver(cluster, 2, 3, |m| matches!(m, Message::PreAbort { .. }));
     deliver(cluster, 3, 2, |m| matches!(m, Message::Attempted { .. }));
 }
@@ -71,7 +72,7 @@ fn th16_a_stale_report_breaks_agreement() {
     deliver(&mut cluster, 3, 1, |m| {
         matches!(m, Message::Attempted { .. })
     });
-    assert_eq!(cluster.outcome(1, T), Some(Outcome::Commit));
+    assert_eq!(cluster.outcome(1, TRANSACTION), Some(Outcome::Commit));
     finish_election_with_abort(&mut cluster);
 }
 
@@ -80,12 +81,12 @@ fn th16_a_stale_report_breaks_agreement() {
 fn th16_a_stored_election_rejects_a_conflicting_attempt() {
     let mut cluster = cluster_with_pre_commit_after_report(None);
     deliver(&mut cluster, 3, 1, |m| matches!(m, Message::Refuse { .. }));
-    assert_eq!(cluster.outcome(1, T), None);
+    assert_eq!(cluster.outcome(1, TRANSACTION), None);
     finish_election_with_abort(&mut cluster);
-    assert_eq!(cluster.outcome(2, T), Some(Outcome::Abort));
+    assert_eq!(cluster.outcome(2, TRANSACTION), Some(Outcome::Abort));
     cluster.settle();
-    assert_eq!(cluster.outcome(1, T), Some(Outcome::Abort));
-    assert_eq!(cluster.outcome(3, T), Some(Outcome::Abort));
+    assert_eq!(cluster.outcome(1, TRANSACTION), Some(Outcome::Abort));
+    assert_eq!(cluster.outcome(3, TRANSACTION), Some(Outcome::Abort));
 }
 
 /// TH-14: node 1 is pre-committed in the coordinator's round, and nodes 2 and 3 have pre-aborted in a newer
@@ -93,12 +94,12 @@ fn th16_a_stored_election_rejects_a_conflicting_attempt() {
 fn cluster_with_older_attempt_reported(fault: Option<PlantedBug>) -> Cluster {
     let mut cluster = cluster_with_election_started(fault);
     finish_election_with_abort(&mut cluster);
-    assert_eq!(cluster.outcome(2, T), Some(Outcome::Abort));
+    assert_eq!(cluster.outcome(2, TRANSACTION), Some(Outcome::Abort));
     cluster.network.clear();
-    cluster.expire(3, Timer::Participant(T));
+    cluster.expire(3, Timer::Participant(TRANSACTION));
     deliver(&mut cluster, 3, 1, |m| matches!(m, Message::Elect { .. }));
     deliver(&mut cluster, 1, 3, |m| matches!(m, Message::Report { .. }));
-    cluster.expire(3, Timer::Election(T));
+    cluster.expire(3, Timer::Election(TRANSACTION));
     cluster
 }
 
@@ -123,7 +124,7 @@ fn th14_the_newest_attempt_determines_the_outcome() {
     deliver(&mut cluster, 1, 3, |m| {
         matches!(m, Message::Attempted { .. })
     });
-    assert_eq!(cluster.outcome(3, T), Some(Outcome::Abort));
+    assert_eq!(cluster.outcome(3, TRANSACTION), Some(Outcome::Abort));
     cluster.settle();
-    assert_eq!(cluster.outcome(1, T), Some(Outcome::Abort));
+    assert_eq!(cluster.outcome(1, TRANSACTION), Some(Outcome::Abort));
 }

@@ -96,7 +96,7 @@ fn a_non_participating_coordinator_keeps_no_participant_state() {
 #[test]
 fn the_work_of_a_finished_transaction_is_dropped() {
     for (no_voters, outcome) in [(vec![], Outcome::Commit), (vec![3], Outcome::Abort)] {
-        for restarts in [false, true] {
+        for should_restart in [false, true] {
             let mut cluster = Cluster::<ThreePhase>::new(3, &Options::default());
             cluster.refusing = no_voters.clone();
             let work = Bytes::from(vec![7; 64]);
@@ -111,7 +111,7 @@ fn the_work_of_a_finished_transaction_is_dropped() {
             );
             cluster.settle();
             assert_eq!(cluster.outcome(2, first(1)), Some(outcome));
-            if restarts {
+            if should_restart {
                 cluster.crash(2);
             }
             for node in [2, 3] {
@@ -121,7 +121,7 @@ fn the_work_of_a_finished_transaction_is_dropped() {
                 cluster.node(node).events.clear();
             }
             assert!(cluster.node(2).protocol.status().parts > 0);
-            assert!(work.is_unique(), "{outcome:?}, restarts: {restarts}");
+            assert!(work.is_unique(), "{outcome:?}, restarts: {should_restart}");
         }
     }
 }
@@ -132,11 +132,11 @@ fn the_vote_timeout_and_the_delay_bound_may_have_their_maximum_values() {
         votes: Duration::MAX,
         ..Options::default()
     };
-    let huge_timeout_and_bound = Options {
+    let huge_timeout_and_bound_options = Options {
         bound: Duration::MAX,
         ..huge_timeout_options.clone()
     };
-    for options in [huge_timeout_options, huge_timeout_and_bound] {
+    for options in [huge_timeout_options, huge_timeout_and_bound_options] {
         assert!(ThreePhase::timeouts(&options).is_some());
         assert!(ThreePhase::harmful_after(&options) > Duration::from_secs(1));
         let mut cluster = Cluster::<ThreePhase>::new(3, &options);

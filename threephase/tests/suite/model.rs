@@ -77,10 +77,10 @@ fn classic_mode_has_one_outcome_while_no_node_is_silent() {
 /// timers fire only when nothing else can happen. The node restarts at any later point.
 #[test]
 fn classic_mode_has_one_outcome_through_a_crash_that_is_noticed_in_time() {
-    for (node_count, alarms) in [(2, 3), (3, 3)] {
+    for (node_count, timer_firings) in [(2, 3), (3, 3)] {
         let bounds = Bounds {
             crashes: 1,
-            alarms,
+            alarms: timer_firings,
             ..NO_CRASHES
         };
         let report = build_world(&options(Mode::Classic), node_count, bounds)

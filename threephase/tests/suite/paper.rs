@@ -25,14 +25,14 @@ fn cluster(node_count: u16, mode: Mode) -> Cluster {
 const MODES: [Mode; 2] = [Mode::Classic, Mode::Quorum];
 
 /// The transaction that these tests use.
-const T: Transaction = first(1);
+const TRANSACTION: Transaction = first(1);
 
-/// A transaction over all nodes, after `deliveries` messages have arrived.
-fn cluster_after_deliveries(node_count: u16, mode: Mode, deliveries: usize) -> Cluster {
+/// A transaction over all nodes, after `delivery_count` messages have arrived.
+fn cluster_after_deliveries(node_count: u16, mode: Mode, delivery_count: usize) -> Cluster {
     let mut cluster = cluster(node_count, mode);
     let participants: Vec<u16> = (1..=node_count).collect();
     cluster.begin(1, &participants);
-    for _ in 0..deliveries {
+    for _ in 0..delivery_count {
         let (_, to, _) = cluster.network[0];
         cluster.deliver_to(to);
     }
@@ -65,17 +65,20 @@ fn total_deliveries(node_count: u16, mode: Mode) -> usize {
 /// `node` times out while `down_nodes` are silent. It campaigns, and waits for their reports until its
 /// timer fires.
 fn campaign(cluster: &mut Cluster, node: u16, down_nodes: &[u16]) {
-    cluster.expire(node, Timer::Participant(T));
+    cluster.expire(node, Timer::Participant(TRANSACTION));
     cluster.settle_without(down_nodes);
     // Once for the reports of the silent nodes, once for their acknowledgements.
     for _ in 0..2 {
-        cluster.expire(node, Timer::Election(T));
+        cluster.expire(node, Timer::Election(TRANSACTION));
         cluster.settle_without(down_nodes);
     }
 }
 
 fn outcomes(cluster: &mut Cluster, nodes: &[u16]) -> BTreeSet<Option<Outcome>> {
-    nodes.iter().map(|node| cluster.outcome(*node, T)).collect()
+    nodes
+        .iter()
+        .map(|node| cluster.outcome(*node, TRANSACTION))
+        .collect()
 }
 
 fn has_record(cluster: &mut Cluster, node: u16, predicate: impl Fn(&Record) -> bool) -> bool {
@@ -91,7 +94,7 @@ fn a_resource_that_does_not_vote_causes_an_abort_in_time() {
         cluster.begin(1, &[1, 2, 3]);
         cluster.settle();
         assert_eq!(cluster.answer(1), None);
-        cluster.expire(1, Timer::Coordinator(T));
+        cluster.expire(1, Timer::Coordinator(TRANSACTION));
         cluster.settle();
         let timeout_reason = AbortReason::Timeout { node: NodeId(3) };
         assert_eq!(cluster.answer(1), Some((Outcome::Abort, timeout_reason)));
@@ -107,8 +110,8 @@ fn a_resource_that_does_not_vote_causes_an_abort_in_time() {
 #[test]
 fn no_site_commits_while_another_is_uncertain() {
     for node_count in [2, 3, 5] {
-        for deliveries in 0..=total_deliveries(node_count, Mode::Classic) {
-            let mut cluster = cluster_after_deliveries(node_count, Mode::Classic, deliveries);
+        for delivery_count in 0..=total_deliveries(node_count, Mode::Classic) {
+            let mut cluster = cluster_after_deliveries(node_count, Mode::Classic, delivery_count);
             let is_commit = |r: &Record| {
                 matches!(r, Record::Committed { .. })
                     || matches!(r, Record::Decided { outcome, .. } if *outcome == Outcome::Commit)
@@ -120,7 +123,7 @@ fn no_site_commits_while_another_is_uncertain() {
                 (1..=node_count).all(|node| has_record(&mut cluster, node, is_pre_commit));
             assert!(
                 !any_committed || all_pre_committed,
-                "after {deliveries} messages"
+                "after {delivery_count} messages"
             );
         }
     }
@@ -132,21 +135,21 @@ fn no_site_commits_while_another_is_uncertain() {
 fn survivors_terminate_whenever_the_coordinator_dies() {
     for mode in MODES {
         let mut final_outcomes = BTreeSet::new();
-        for deliveries in 0..=total_deliveries(3, mode) {
-            let mut cluster = cluster_after_deliveries(3, mode, deliveries);
+        for delivery_count in 0..=total_deliveries(3, mode) {
+            let mut cluster = cluster_after_deliveries(3, mode, delivery_count);
             cluster.settle_without(&[1]);
             for node in [2, 3, 2] {
                 campaign(&mut cluster, node, &[1]);
             }
             for node in [2, 3] {
                 let in_doubt = cluster.node(node).protocol.status().in_doubt;
-                assert_eq!(in_doubt, [], "{mode:?} after {deliveries}");
+                assert_eq!(in_doubt, [], "{mode:?} after {delivery_count}");
                 // A participant that was asked knows the outcome.
                 let was_asked = !cluster.node(node).events.is_empty();
                 assert_eq!(
-                    cluster.outcome(node, T).is_some(),
+                    cluster.outcome(node, TRANSACTION).is_some(),
                     was_asked,
-                    "{mode:?} after {deliveries}"
+                    "{mode:?} after {delivery_count}"
                 );
             }
             let survivor_outcomes = outcomes(&mut cluster, &[2, 3]).into_iter().flatten();
@@ -159,7 +162,7 @@ fn survivors_terminate_whenever_the_coordinator_dies() {
             let distinct_outcomes: BTreeSet<_> = all_outcomes.into_iter().flatten().collect();
             assert!(
                 distinct_outcomes.len() <= 1,
-                "{mode:?} after {deliveries}: {distinct_outcomes:?}"
+                "{mode:?} after {delivery_count}: {distinct_outcomes:?}"
             );
         }
         assert_eq!(
@@ -199,17 +202,17 @@ fn a_recovered_participant_inquires_whether_or_not_pre_committed() {
             cluster.deliver_to(3);
         }
         cluster.settle_without(&[3]);
-        cluster.expire(1, Timer::Coordinator(T));
+        cluster.expire(1, Timer::Coordinator(TRANSACTION));
         cluster.settle_without(&[3]);
         assert_eq!(
             cluster.answer(1),
             Some((Outcome::Commit, AbortReason::None))
         );
         cluster.crash(3);
-        assert_eq!(cluster.outcome(3, T), None, "nobody has told it");
+        assert_eq!(cluster.outcome(3, TRANSACTION), None, "nobody has told it");
         cluster.settle();
         campaign(&mut cluster, 3, &[]);
-        assert_eq!(cluster.outcome(3, T), Some(Outcome::Commit));
+        assert_eq!(cluster.outcome(3, TRANSACTION), Some(Outcome::Commit));
     }
 }
 
@@ -225,7 +228,7 @@ fn after_a_total_failure_no_site_decides_before_all_are_back() {
     for node in [2, 3] {
         cluster.crash(node);
         campaign(&mut cluster, node, &[1, 4]);
-        assert_eq!(cluster.outcome(node, T), None);
+        assert_eq!(cluster.outcome(node, TRANSACTION), None);
         let events = &cluster.node(node).events;
         assert!(
             events
@@ -270,14 +273,14 @@ fn a_partition_blocks_the_minority_of_quorum_mode() {
         outcomes(&mut cluster, &[3, 4]),
         [Some(Outcome::Abort)].into()
     );
-    assert_eq!(cluster.outcome(2, T), None);
-    let blocked_on = cluster.node(2).events.iter().find_map(|event| match event {
+    assert_eq!(cluster.outcome(2, TRANSACTION), None);
+    let awaited_nodes = cluster.node(2).events.iter().find_map(|event| match event {
         Event::Blocked { waiting_for, .. } => Some(waiting_for.clone()),
         _ => None,
     });
-    assert_eq!(blocked_on, Some(vec![NodeId(3), NodeId(4)]));
+    assert_eq!(awaited_nodes, Some(vec![NodeId(3), NodeId(4)]));
     campaign(&mut cluster, 2, &[1]);
-    assert_eq!(cluster.outcome(2, T), Some(Outcome::Abort));
+    assert_eq!(cluster.outcome(2, TRANSACTION), Some(Outcome::Abort));
 }
 
 /// The first half of E3PC's safety \[KeidarDolev98\]: a site persists the election before it
@@ -289,7 +292,7 @@ fn a_node_that_has_reported_rejects_older_attempts() {
     cluster.begin(1, &[2, 3, 4]);
     run_until_pre_commit(&mut cluster);
     let old_pre_commits: Vec<_> = cluster.network.drain(..).collect();
-    cluster.expire(3, Timer::Participant(T));
+    cluster.expire(3, Timer::Participant(TRANSACTION));
     while cluster.deliver_to(4) {}
     let epoch = Epoch {
         round: 2,
@@ -304,7 +307,7 @@ fn a_node_that_has_reported_rejects_older_attempts() {
         });
     assert_eq!(reports.collect::<Vec<_>>(), [(4, epoch, Stage::Wait)]);
     let election_record = Record::Elected {
-        transaction: T,
+        transaction: TRANSACTION,
         epoch,
     };
     assert!(has_record(&mut cluster, 4, |record| *record == election_record));
@@ -350,7 +353,7 @@ fn a_connected_quorum_decides_after_any_cascade_of_failures() {
         cluster.network.clear();
         // Two bits per candidate select the step at which it is cut off.
         for (candidate, bit_offset) in [(2, 0), (3, 2), (4, 4)] {
-            cluster.expire(candidate, Timer::Participant(T));
+            cluster.expire(candidate, Timer::Participant(TRANSACTION));
             for _ in 0..(schedule_bits >> bit_offset & 3) * 3 {
                 let Some((_, to, _)) = cluster.network.first().cloned() else {
                     break;
@@ -391,11 +394,11 @@ fn the_newest_attempt_in_a_quorum_counts() {
     // Node 2 pre-commits. Node 3 is elected by 4 and itself, and is the only one to pre-abort.
     cluster.deliver_to(2);
     cluster.network.clear();
-    cluster.expire(3, Timer::Participant(T));
+    cluster.expire(3, Timer::Participant(TRANSACTION));
     while cluster.deliver_to(4) {}
     while cluster.deliver_to(3) {}
     cluster.network.clear();
-    cluster.expire(3, Timer::Election(T));
+    cluster.expire(3, Timer::Election(TRANSACTION));
     cluster.network.clear();
     let is_pre_abort = |record: &Record| matches!(record, Record::Attempted { outcome, .. } if *outcome == Outcome::Abort);
     assert!(
@@ -418,16 +421,19 @@ fn an_orphan_of_the_resource_is_aborted_and_a_commit_is_not() {
         cluster.slow = vec![2];
         cluster.begin(1, &[1, 2]);
         cluster.settle();
-        let transactions = vec![T, first(9)];
+        let transactions = vec![TRANSACTION, first(9)];
         cluster.node(2).events.clear();
         cluster.ask(2, Request::FoundPrepared { transactions });
-        assert_eq!(cluster.outcome(2, T), Some(Outcome::Commit));
+        assert_eq!(cluster.outcome(2, TRANSACTION), Some(Outcome::Commit));
         assert_eq!(cluster.outcome(2, first(9)), Some(Outcome::Abort));
         // A slow database prepares a transaction that this node has already aborted.
         cluster.refusing = vec![1];
         cluster.begin(2, &[1, 2]);
         cluster.settle();
-        let second_transaction = Transaction { sequence: 2, ..T };
+        let second_transaction = Transaction {
+            sequence: 2,
+            ..TRANSACTION
+        };
         cluster.node(2).events.clear();
         let transactions = vec![second_transaction];
         cluster.ask(2, Request::FoundPrepared { transactions });
@@ -450,7 +456,10 @@ fn a_commit_that_is_prepared_again_is_committed_again() {
         let state = Bytes::from_static(b"both");
         cluster.ask(2, Request::Checkpoint { state });
         cluster.node(2).events.clear();
-        let second_transaction = Transaction { sequence: 2, ..T };
+        let second_transaction = Transaction {
+            sequence: 2,
+            ..TRANSACTION
+        };
         let transactions = vec![second_transaction];
         cluster.ask(2, Request::FoundPrepared { transactions });
         assert_eq!(
@@ -466,10 +475,10 @@ fn done_may_be_sent_twice() {
     let mut cluster = cluster(2, Mode::Classic);
     cluster.begin(1, &[1, 2]);
     cluster.settle();
-    let (transaction, kept) = (T, Kept::Log);
+    let (transaction, kept) = (TRANSACTION, Kept::Log);
     cluster.ask(2, Request::Done { transaction, kept });
     cluster.settle();
-    assert_eq!(cluster.outcome(2, T), Some(Outcome::Commit));
+    assert_eq!(cluster.outcome(2, TRANSACTION), Some(Outcome::Commit));
     assert_eq!(cluster.node(1).protocol.status().live, 0);
 }
 
@@ -477,7 +486,7 @@ fn done_may_be_sent_twice() {
 #[test]
 fn three_phase_messages_and_records_round_trip() {
     let (transaction, epoch) = (
-        T,
+        TRANSACTION,
         Epoch {
             round: 9,
             node: NodeId(2),

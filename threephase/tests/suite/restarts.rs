@@ -12,17 +12,17 @@ use threephase::{Message, Mode, Options, ThreePhase, Timer};
 type Cluster = manual_cluster::Cluster<ThreePhase>;
 
 /// The transaction that these tests use.
-const T: Transaction = first(1);
+const TRANSACTION: Transaction = first(1);
 
 /// The resource of node 2 receives the abort, and the coordinator remembers the transaction until
 /// that resource has responded.
 #[track_caller]
 fn assert_acknowledged_after_resource_responds(cluster: &mut Cluster) {
-    cluster.expire(1, Timer::Coordinator(T));
+    cluster.expire(1, Timer::Coordinator(TRANSACTION));
     cluster.settle();
-    assert_eq!(cluster.outcome(2, T), Some(Outcome::Abort));
+    assert_eq!(cluster.outcome(2, TRANSACTION), Some(Outcome::Abort));
     assert_eq!(cluster.node(1).protocol.status().live, 1);
-    let (transaction, kept) = (T, Kept::Resource);
+    let (transaction, kept) = (TRANSACTION, Kept::Resource);
     cluster.ask(2, Request::Done { transaction, kept });
     cluster.settle();
     assert_eq!(cluster.node(1).protocol.status().live, 0);
@@ -36,7 +36,12 @@ fn an_abort_of_an_unlogged_transaction_is_not_acknowledged_before_the_resource_r
     cluster.begin(1, &[2, 3]);
     cluster.settle();
     cluster.crash(2);
-    cluster.ask(1, Request::Abort { transaction: T });
+    cluster.ask(
+        1,
+        Request::Abort {
+            transaction: TRANSACTION,
+        },
+    );
     cluster.settle();
     assert_acknowledged_after_resource_responds(&mut cluster);
 }
@@ -52,7 +57,7 @@ fn an_abort_that_all_have_applied_is_not_delivered_again() {
     cluster.begin(2, &[2, 3]);
     cluster.settle();
     cluster.crash(2);
-    assert_eq!(cluster.outcome(2, T), None);
+    assert_eq!(cluster.outcome(2, TRANSACTION), None);
 }
 
 /// A read-only participant holds no locks, however long it cannot reach a quorum.
@@ -70,7 +75,7 @@ fn a_participant_that_has_only_read_is_not_counted_as_in_doubt() {
         (2, Vote::Yes { redo: "it".into() }, 1),
         (3, Vote::ReadOnly, 0),
     ] {
-        let transaction = T;
+        let transaction = TRANSACTION;
         cluster.ask(node, Request::Vote { transaction, vote });
         cluster.network.clear();
         let unresolved = cluster
@@ -91,10 +96,10 @@ fn the_only_participant_waits_for_its_coordinator() {
     cluster.silent = vec![2];
     cluster.begin(1, &[2]);
     cluster.settle();
-    let (transaction, vote) = (T, Vote::Yes { redo: "it".into() });
+    let (transaction, vote) = (TRANSACTION, Vote::Yes { redo: "it".into() });
     cluster.ask(2, Request::Vote { transaction, vote });
     let in_doubt = cluster.node(2).protocol.status().in_doubt;
-    assert_eq!(in_doubt, [(T, vec![NodeId(1)])]);
+    assert_eq!(in_doubt, [(TRANSACTION, vec![NodeId(1)])]);
 }
 
 /// A coordinator that is also a participant has restarted, and the others may still commit.
@@ -108,13 +113,13 @@ fn a_restarted_coordinator_responds_when_the_participants_have_decided() {
     }
     cluster.network.clear();
     cluster.crash(1);
-    let (token, transaction) = (Token(2), T);
+    let (token, transaction) = (Token(2), TRANSACTION);
     cluster.ask(1, Request::Inquire { token, transaction });
     cluster.settle();
     let forgotten_event = Event::Forgotten { token, transaction };
     assert!(!cluster.node(1).events.contains(&forgotten_event));
     assert_eq!(cluster.answer(2), None);
-    cluster.expire(2, Timer::Participant(T));
+    cluster.expire(2, Timer::Participant(TRANSACTION));
     cluster.settle();
     assert_eq!(
         cluster.answer(2),
@@ -130,10 +135,13 @@ fn the_election_backoff_resets_when_a_peer_returns() {
         ..Options::default()
     };
     let next_can_commit = Message::CanCommit {
-        transaction: Transaction { sequence: 2, ..T },
+        transaction: Transaction {
+            sequence: 2,
+            ..TRANSACTION
+        },
         work: "next".into(),
         participants: vec![(NodeId(2), Boot(1)), (NodeId(3), Boot(2))],
-        oldest_live: T,
+        oldest_live: TRANSACTION,
     };
     let restart_hello = Message::Hello { boot: Boot(2) };
     for (unreachable_node, from, message) in [
@@ -149,8 +157,8 @@ fn the_election_backoff_resets_when_a_peer_returns() {
             cluster.input(2, Input::Unreachable(NodeId(unreachable_node)));
         }
         for _ in 0..8 {
-            cluster.expire(2, Timer::Participant(T));
-            cluster.expire(2, Timer::Election(T));
+            cluster.expire(2, Timer::Participant(TRANSACTION));
+            cluster.expire(2, Timer::Election(TRANSACTION));
             cluster.network.clear();
         }
         let mut effects = Effects::new(cluster.node(2).last());
@@ -159,8 +167,8 @@ fn the_election_backoff_resets_when_a_peer_returns() {
         let protocol = &mut cluster.node(2).protocol;
         protocol.handle(Time::ZERO, input, &mut effects);
         let mut timers = effects.take_timers();
-        let timer = timers.find(|(timer, _)| *timer == Timer::Participant(T));
-        let timeout_range = timer.and_then(|(_, after)| after).expect("it is set");
+        let timer = timers.find(|(timer, _)| *timer == Timer::Participant(TRANSACTION));
+        let timeout_range = timer.and_then(|(_, timeout)| timeout).expect("it is set");
         let backed_off_timeout = (options.votes + options.bound * 4) * 2;
         assert!(
             *timeout_range.end() < backed_off_timeout,
@@ -182,14 +190,14 @@ fn diverged_sites_detect_the_conflict_when_comparing_outcomes() {
     }
     cluster.network.clear();
     for (node, outcome) in [(2, Outcome::Commit), (3, Outcome::Abort)] {
-        cluster.expire(node, Timer::Participant(T));
-        cluster.expire(node, Timer::Election(T));
+        cluster.expire(node, Timer::Participant(TRANSACTION));
+        cluster.expire(node, Timer::Election(TRANSACTION));
         cluster.network.clear();
-        assert_eq!(cluster.outcome(node, T), Some(outcome));
+        assert_eq!(cluster.outcome(node, TRANSACTION), Some(outcome));
     }
     cluster.crash(1);
     cluster.settle();
-    cluster.expire(2, Timer::Participant(T));
+    cluster.expire(2, Timer::Participant(TRANSACTION));
     cluster.settle();
     let rejection_counts = cluster.node(3).protocol.status().refused;
     assert_eq!(rejection_counts.reversed_outcomes, 1);

@@ -27,11 +27,11 @@ fn force_mode(options: &mut Options, mode: Mode) {
     }
 }
 
-fn assert_invariants(mode: Mode, seeds: std::ops::Range<u64>, fault_kinds: usize) {
+fn assert_invariants(mode: Mode, seeds: std::ops::Range<u64>, fault_kind_count: usize) {
     let totals = hold::<ThreePhase>(seeds, &Settings::default(), &|options| {
         force_mode(options, mode)
     });
-    totals.assert_busy(fault_kinds, 5_000);
+    totals.assert_busy(fault_kind_count, 5_000);
 }
 
 /// AC1 to AC5 in a synchronous network whose nodes crash and restart.
@@ -58,7 +58,7 @@ fn classic_mode_diverges_under_partitions_as_expected() {
         faults: vec![FaultKind::Cut, FaultKind::Isolate],
         ..Settings::default()
     };
-    let mut diverged_seeds = 0;
+    let mut diverged_seed_count = 0;
     for seed in 0..100 {
         let outcome = run_seed(seed, Mode::Classic, &settings);
         assert!(
@@ -66,10 +66,10 @@ fn classic_mode_diverges_under_partitions_as_expected() {
             "{seed}: {:?}",
             outcome.violation
         );
-        diverged_seeds += u64::from(outcome.expected.is_some());
+        diverged_seed_count += u64::from(outcome.expected.is_some());
     }
-    println!("{diverged_seeds} of 100 seeds diverge");
-    assert!(diverged_seeds > 0);
+    println!("{diverged_seed_count} of 100 seeds diverge");
+    assert!(diverged_seed_count > 0);
 }
 
 /// In quorum mode a bound shorter than any message delay is only a hint: each elected node waits
@@ -133,12 +133,12 @@ mod planted {
         (seed_count, Settings::default())
     }
 
-    fn plant(fault: PlantedBug, options: &mut Options) {
+    fn plant_bug(fault: PlantedBug, options: &mut Options) {
         force_mode(options, Mode::Quorum);
         options.fault = Some(fault);
     }
 
     consensus_core::contract_tests! { common for ThreePhase:
-        every_planted_bug_is_found_within_its_seeds::<PlantedBug>(&PlantedBug::ALL, seed_budget, plant);
+        every_planted_bug_is_found_within_its_seeds::<PlantedBug>(&PlantedBug::ALL, seed_budget, plant_bug);
     }
 }

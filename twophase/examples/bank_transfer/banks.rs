@@ -11,7 +11,7 @@ use twophase::postgres::{self, Postgres};
 pub(crate) const PAID_BEFORE: &str = "paid before";
 
 /// The reasons for rejecting a payment that no earlier attempt can have made either.
-pub(crate) const NEVER_PAID: [&str; 2] = [ANOTHER_AMOUNT, NO_FUNDS];
+pub(crate) const NEVER_PAID_REASONS: [&str; 2] = [ANOTHER_AMOUNT, NO_FUNDS];
 const ANOTHER_AMOUNT: &str = "another amount was paid under this name";
 const NO_FUNDS: &str = "the account has too little money";
 
@@ -25,17 +25,17 @@ fn rejection_reason(paid_amount: i64, amount: i64) -> &'static str {
 }
 
 /// The work of a participant: a payment's name, and the amount to add to the account.
-pub(crate) struct Account<'a> {
+pub(crate) struct Payment<'a> {
     name: &'a str,
     amount: i64,
 }
 
-impl<'a> Account<'a> {
+impl<'a> Payment<'a> {
     pub(crate) fn work(name: &str, amount: i64) -> Bytes {
         format!("{amount} {name}").into()
     }
 
-    fn read(work: &'a [u8]) -> Option<Self> {
+    fn parse(work: &'a [u8]) -> Option<Self> {
         let (amount, name) = str::from_utf8(work).ok()?.split_once(' ')?;
         let amount = amount.parse().ok()?;
         Some(Self { name, amount })
@@ -50,7 +50,7 @@ impl postgres::Perform for Bank {
         client: &tokio_postgres::Client,
         work: Bytes,
     ) -> Result<(), postgres::Refusal> {
-        let Account { name, amount } = Account::read(&work).ok_or("this is not a payment")?;
+        let Payment { name, amount } = Payment::parse(&work).ok_or("this is not a payment")?;
         let insert = "INSERT INTO payment VALUES ($1, $2) ON CONFLICT DO NOTHING";
         if client.execute(insert, &[&name, &amount]).await? == 0 {
             let select = "SELECT amount FROM payment WHERE name = $1";
@@ -77,11 +77,11 @@ async fn wait_for_database(last_logged_message: &mut String, error: &(dyn Error 
 }
 
 /// Prints a participant's failures and unsettled transactions whenever they change.
-fn report_problems(problems: impl Fn() -> Vec<String> + Send + 'static) {
+fn report_problems(list_problems: impl Fn() -> Vec<String> + Send + 'static) {
     tokio::spawn(async move {
         let mut logged_problems = Vec::new();
         loop {
-            let problems = problems();
+            let problems = list_problems();
             for line in problems
                 .iter()
                 .filter(|line| !logged_problems.contains(*line))
@@ -107,7 +107,7 @@ pub(crate) async fn postgres(database: &str, cluster: ClusterId) -> AnyResult<Po
     loop {
         let create_schema = async {
             let (client, connection) = settings.database.connect(tls.clone()).await?;
-            let connection = tokio::spawn(connection);
+            let connection_task = tokio::spawn(connection);
             // Create the tables only if they are missing. `CREATE TABLE` may wait for the locks of
             // an in-doubt transaction, which only this node can finish once it is running.
             let table_query = "SELECT FROM pg_tables WHERE tablename = 'payment'";
@@ -115,7 +115,7 @@ pub(crate) async fn postgres(database: &str, cluster: ClusterId) -> AnyResult<Po
                 client.batch_execute(SCHEMA).await?;
             }
             drop(client);
-            connection.await.unwrap_or(Ok(()))
+            connection_task.await.unwrap_or(Ok(()))
         };
         match create_schema.await {
             Ok(()) => break,
@@ -137,7 +137,7 @@ pub(crate) use with_mysql::mysql;
 #[cfg(feature = "mysql")]
 mod with_mysql {
     use super::{
-        Account, AnyResult, Bank, NO_FUNDS, rejection_reason, report_problems, wait_for_database,
+        AnyResult, Bank, NO_FUNDS, Payment, rejection_reason, report_problems, wait_for_database,
     };
     use bytes::Bytes;
     use consensus_core::{ClusterId, NodeId};
@@ -149,7 +149,7 @@ mod with_mysql {
 
     impl Perform for Bank {
         async fn perform(&self, connection: &mut Conn, work: Bytes) -> Result<(), Refusal> {
-            let Account { name, amount } = Account::read(&work).ok_or("this is not a payment")?;
+            let Payment { name, amount } = Payment::parse(&work).ok_or("this is not a payment")?;
             let insert = "INSERT INTO payment VALUES (?, ?)";
             match connection.exec_drop(insert, (name, amount)).await {
                 Err(Error::Server(server_error)) if server_error.code == DUPLICATE_KEY => {
@@ -177,7 +177,7 @@ mod with_mysql {
         let settings = Settings::new(mysql::parse(url)?, cluster, node);
         let mut last_logged_message = String::new();
         loop {
-            match make_tables(&settings.database).await {
+            match create_tables(&settings.database).await {
                 Ok(()) => break,
                 Err(error) => {
                     wait_for_database(&mut last_logged_message, &mysql::MysqlError::from(error))
@@ -196,7 +196,7 @@ mod with_mysql {
 
     /// Creates the tables only if they are missing, as for PostgreSQL. Each statement commits on
     /// its own here, so if the last table exists, all statements have been executed.
-    async fn make_tables(database: &Opts) -> Result<(), Error> {
+    async fn create_tables(database: &Opts) -> Result<(), Error> {
         let mut connection = Conn::new(database.clone()).await?;
         let table_query = "SELECT 1 FROM information_schema.tables \
                     WHERE table_schema = DATABASE() AND table_name = 'payment'";

@@ -32,7 +32,7 @@
 mod banks;
 mod steps;
 
-use banks::{Account, NEVER_PAID, PAID_BEFORE};
+use banks::{NEVER_PAID_REASONS, PAID_BEFORE, Payment};
 use consensus_core::{
     Boot, NodeId,
     contract::atomic_commit::{Event, Outcome, Request, Transaction},
@@ -43,7 +43,7 @@ use consensus_core::{
 use net_quic::{ClusterDir, Role, TransactionError, Transactions, node};
 use raft::Raft;
 use std::{env, error::Error, io::Write as _, process::ExitCode};
-use steps::{KillAtStep, Steps};
+use steps::{KillAtStep, KillPlan};
 use twophase::{ReplicatedTwoPhase, TwoPhase};
 
 pub(crate) type AnyResult<T> = Result<T, Box<dyn Error>>;
@@ -74,7 +74,7 @@ impl Cluster {
     }
 
     /// Parses the ID of a node without a database.
-    fn coordinator(&self, text: &str) -> AnyResult<NodeId> {
+    fn parse_coordinator(&self, text: &str) -> AnyResult<NodeId> {
         match text.parse::<u16>() {
             Ok(node_id) if node_id == COORDINATOR.0 => Ok(COORDINATOR),
             Ok(node_id) if node_id > PAYEE.0 && usize::from(node_id) <= self.node_count => {
@@ -109,8 +109,8 @@ async fn execute(args: &[&str]) -> AnyResult<()> {
         return Err(USAGE.into());
     };
     let addresses = addresses.split(',').map(|address| {
-        let parsed = address.parse();
-        parsed.map_err(|_| format!("`{address}` is not an address such as 127.0.0.1:7001"))
+        let parse_result = address.parse();
+        parse_result.map_err(|_| format!("`{address}` is not an address such as 127.0.0.1:7001"))
     });
     let addresses = addresses.collect::<Result<Vec<_>, _>>()?;
     let cluster = Cluster {
@@ -119,7 +119,7 @@ async fn execute(args: &[&str]) -> AnyResult<()> {
     };
     match *command {
         ["run", node] => {
-            let node = cluster.coordinator(node)?;
+            let node = cluster.parse_coordinator(node)?;
             serve(&cluster, node, NoResource::default()).await
         }
         ["run", node, database] => {
@@ -210,10 +210,10 @@ where
 {
     let mut settings = dir.settings::<A>(node)?;
     settings.runtime.placement = Placement::Together;
-    let steps = Steps::from_env()?;
-    let resource = KillAtStep::new(resource, steps.clone());
+    let kill_plan = KillPlan::from_env()?;
+    let resource = KillAtStep::new(resource, kill_plan.clone());
     let service = ExternalService::new(None, resource, 1024, 1024);
-    let service = KillAtStep::new(service, steps);
+    let service = KillAtStep::new(service, kill_plan);
     let mut node = node::start_with(settings, |_, _, _, _| Box::new(service)).await?;
     dir.keep_renewed(&node);
     Ok(node.wait().await?)
@@ -227,9 +227,9 @@ fn transactions(cluster: &Cluster) -> AnyResult<Transactions> {
     })
 }
 
-async fn pay(transactions: &Transactions, name: &str, amount: i64) -> AnyResult<()> {
-    let work = |amount| Account::work(name, amount);
-    let work = [(PAYER, work(-amount)), (PAYEE, work(amount))];
+async fn pay(transactions: &Transactions, payment_name: &str, amount: i64) -> AnyResult<()> {
+    let work_for = |amount| Payment::work(payment_name, amount);
+    let work = [(PAYER, work_for(-amount)), (PAYEE, work_for(amount))];
     let reason = match transactions.commit(work).await {
         Ok(transaction) => {
             println!("paid by {transaction}");
@@ -243,7 +243,7 @@ async fn pay(transactions: &Transactions, name: &str, amount: i64) -> AnyResult<
         return Ok(());
     }
     let reason = String::from_utf8_lossy(&reason);
-    if NEVER_PAID.contains(&&*reason) {
+    if NEVER_PAID_REASONS.contains(&&*reason) {
         return Err(format!("not paid: {reason}").into());
     }
     // An earlier attempt whose response was lost may even have caused this abort, because it holds
@@ -263,12 +263,12 @@ async fn print_in_doubt(transactions: &Transactions, node: NodeId) -> AnyResult<
             );
             continue;
         }
-        let name = |node: &NodeId| match *node {
+        let node_name = |node: &NodeId| match *node {
             HOSTED => "the coordinator".to_owned(),
             node => format!("node {node}"),
         };
-        let nodes: Vec<_> = waiting_for.iter().map(name).collect();
-        println!("{transaction} waits for {}", nodes.join(" or "));
+        let node_names: Vec<_> = waiting_for.iter().map(node_name).collect();
+        println!("{transaction} waits for {}", node_names.join(" or "));
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use consensus_core::{
 use core::task::Waker;
 use std::{env, fs::File, io, path::PathBuf, process::Command};
 
-const STEPS: &str = "asked prepared told carried-out begun named decided";
+const STEP_NAMES: &str = "asked prepared told carried-out begun named decided";
 
 /// Configured by the environment variable `KILL_AT=STEP:PROCESS`, which kills the process with that
 /// PID at that step, once. PID 0 means this process.
@@ -20,19 +20,19 @@ const STEPS: &str = "asked prepared told carried-out begun named decided";
 /// With `KILL_ONCE=FILE`, only the first of the processes that share the file kills, and it creates
 /// the file.
 #[derive(Clone, Default)]
-pub(crate) struct Steps {
+pub(crate) struct KillPlan {
     kill_at: Option<(String, u32)>,
     marker_file: Option<PathBuf>,
 }
 
-impl Steps {
+impl KillPlan {
     pub(crate) fn from_env() -> Result<Self, String> {
         let Ok(text) = env::var("KILL_AT") else {
             return Ok(Self::default());
         };
         let (step, pid) = text.split_once(':').ok_or("KILL_AT=STEP:PROCESS")?;
-        if !STEPS.split(' ').any(|name| name == step) {
-            return Err(format!("unknown step `{step}`: use one of {STEPS}"));
+        if !STEP_NAMES.split(' ').any(|name| name == step) {
+            return Err(format!("unknown step `{step}`: use one of {STEP_NAMES}"));
         }
         let pid = pid
             .parse()
@@ -43,7 +43,7 @@ impl Steps {
         })
     }
 
-    fn reached(&mut self, step: &str) {
+    fn on_step(&mut self, step: &str) {
         let Some((_, pid)) = self.kill_at.take_if(|(kill_step, _)| kill_step == step) else {
             return;
         };
@@ -70,12 +70,12 @@ fn kill(pid: u32) -> io::Result<()> {
 /// Wraps a resource or a service, and kills the process at the configured step.
 pub(crate) struct KillAtStep<T> {
     inner: T,
-    steps: Steps,
+    kill_plan: KillPlan,
 }
 
 impl<T> KillAtStep<T> {
-    pub(crate) const fn new(inner: T, steps: Steps) -> Self {
-        Self { inner, steps }
+    pub(crate) const fn new(inner: T, kill_plan: KillPlan) -> Self {
+        Self { inner, kill_plan }
     }
 }
 
@@ -87,8 +87,8 @@ impl<R: Resource> Resource for KillAtStep<R> {
 
     fn tell(&mut self, event: Event) {
         match &event {
-            Event::Prepare { .. } => self.steps.reached("asked"),
-            Event::Commit { .. } => self.steps.reached("told"),
+            Event::Prepare { .. } => self.kill_plan.on_step("asked"),
+            Event::Commit { .. } => self.kill_plan.on_step("told"),
             _ => {}
         }
         self.inner.tell(event);
@@ -106,8 +106,8 @@ impl<R: Resource> Resource for KillAtStep<R> {
                 Request::Vote {
                     vote: Vote::Yes { .. },
                     ..
-                } => self.steps.reached("prepared"),
-                Request::Done { .. } => self.steps.reached("carried-out"),
+                } => self.kill_plan.on_step("prepared"),
+                Request::Done { .. } => self.kill_plan.on_step("carried-out"),
                 _ => {}
             }
         }
@@ -161,14 +161,14 @@ where
     }
 
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<P>) {
-        self.steps.reached("begun");
+        self.kill_plan.on_step("begun");
         self.inner.call(now, call, out);
     }
 
     fn event(&mut self, now: Time, event: Event, out: &mut Outbox<P>) {
         match &event {
-            Event::Started { .. } => self.steps.reached("named"),
-            Event::Ended { .. } => self.steps.reached("decided"),
+            Event::Started { .. } => self.kill_plan.on_step("named"),
+            Event::Ended { .. } => self.kill_plan.on_step("decided"),
             _ => {}
         }
         self.inner.event(now, event, out);

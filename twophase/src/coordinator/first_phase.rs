@@ -29,7 +29,7 @@ fn rejection_reason(
     work: &[(NodeId, Bytes)],
 ) -> Option<Reason> {
     let options = config.options();
-    let nodes: NodeSet = work.iter().map(|(node, _)| *node).collect();
+    let distinct_nodes: NodeSet = work.iter().map(|(node, _)| *node).collect();
     let is_member = |node| config.members().contains(node);
     let oldest_live = coordinator.oldest_live();
     let transaction_window = match oldest_live.boot == coordinator.newest_transaction.boot {
@@ -40,7 +40,10 @@ fn rejection_reason(
         Some(Reason::NotCoordinator {
             hint: options.coordinator,
         })
-    } else if work.is_empty() || nodes.len() < work.len() || !nodes.iter().all(is_member) {
+    } else if work.is_empty()
+        || distinct_nodes.len() < work.len()
+        || !distinct_nodes.iter().all(is_member)
+    {
         Some(Reason::BadParticipants)
     } else if coordinator.live.len() >= options.running_max
         || transaction_window >= options.span_max
@@ -87,7 +90,7 @@ impl TwoPhase {
     }
 
     fn arm_vote_timer(&self, transaction: Transaction, effects: &mut Effects<Self>) {
-        let work_bytes = self.bytes_in_transit(transaction);
+        let work_bytes = self.largest_work_in_transit_bytes(transaction);
         let live_transaction = self.coordinator.live.get(&transaction);
         let timeout = match live_transaction.map(|live_transaction| &live_transaction.phase) {
             Some(Phase::Delegated { .. }) => self.config.one_phase_timeout(work_bytes, 0),
@@ -98,13 +101,13 @@ impl TwoPhase {
 
     /// The size of the largest work that may be in transit. Zero if large work was lost with a
     /// connection, because that participant is first sent a small `Greet`.
-    fn bytes_in_transit(&self, transaction: Transaction) -> usize {
+    fn largest_work_in_transit_bytes(&self, transaction: Transaction) -> usize {
         let Some(live_transaction) = self.coordinator.live.get(&transaction) else {
             return 0;
         };
-        let large_work = || live_transaction.phase.large_work(self.config.node());
-        match large_work().all(|(node, _)| self.known_boots.contains_key(&node)) {
-            true => large_work()
+        let large_work_sizes = || live_transaction.phase.large_work_sizes(self.config.node());
+        match large_work_sizes().all(|(node, _)| self.known_boots.contains_key(&node)) {
+            true => large_work_sizes()
                 .map(|(_, work_bytes)| work_bytes)
                 .max()
                 .unwrap_or(0),
@@ -113,12 +116,12 @@ impl TwoPhase {
     }
 
     /// The transactions that wait for `node` to respond to large work.
-    fn awaiting_large_work(&self, node: NodeId) -> BTreeSet<Transaction> {
+    fn transactions_awaiting_large_work(&self, node: NodeId) -> BTreeSet<Transaction> {
         let own_id = self.config.node();
         let awaits_node = |live_transaction: &LiveTransaction| {
             live_transaction
                 .phase
-                .large_work(own_id)
+                .large_work_sizes(own_id)
                 .any(|(to, _)| to == node)
         };
         let live_transactions = self.coordinator.live.iter();
@@ -135,7 +138,7 @@ impl TwoPhase {
         // The peer may also have restarted already, and its `Hello` may have been lost.
         self.reset_inquiry_backoff(node, effects);
         // Shorten the long retransmission timeouts of large work.
-        for transaction in self.awaiting_large_work(node) {
+        for transaction in self.transactions_awaiting_large_work(node) {
             self.arm_vote_timer(transaction, effects);
         }
     }
@@ -153,8 +156,8 @@ impl TwoPhase {
         let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return false;
         };
-        let work = live_transaction.phase.large_work(self.config.node());
-        let recipients = work.map(|(node, _)| node);
+        let large_work_sizes = live_transaction.phase.large_work_sizes(self.config.node());
+        let recipients = large_work_sizes.map(|(node, _)| node);
         let disconnected_nodes: Vec<_> = recipients
             .filter(|node| !self.known_boots.contains_key(node))
             .collect();
@@ -163,7 +166,7 @@ impl TwoPhase {
         };
         live_transaction.rounds = live_transaction.rounds.saturating_add(1);
         let is_one_phase = matches!(live_transaction.phase, Phase::Delegated { .. });
-        let round = if is_one_phase {
+        let backoff_exponent = if is_one_phase {
             live_transaction.rounds
         } else {
             0
@@ -176,7 +179,10 @@ impl TwoPhase {
         for node in disconnected_nodes {
             effects.send_early(node, Message::Greet {}, Early::Authority(Lsn::ZERO));
         }
-        effects.set_timer(Timer::Votes(transaction), backoff(resend_timeout, round));
+        effects.set_timer(
+            Timer::Votes(transaction),
+            backoff(resend_timeout, backoff_exponent),
+        );
         true
     }
 
@@ -228,14 +234,14 @@ impl TwoPhase {
         // Without this record, a coordinator that crashed before deciding would tell the prepared
         // participants its presumption, commit, although others may have voted no [Mohan86].
         if live_transaction.presumption == Presumption::Commit {
-            let nodes = match &live_transaction.phase {
+            let participant_ids = match &live_transaction.phase {
                 Phase::Collecting { missing, .. } => missing.keys().copied().collect(),
                 _ => vec![],
             };
             live_transaction.oldest_record =
                 OldestRecord::new(effects.persist(Record::Collecting {
                     transaction,
-                    participants: nodes,
+                    participants: participant_ids,
                 }));
         }
         if has_large_work {
@@ -244,11 +250,11 @@ impl TwoPhase {
         self.send_prepares(transaction, None, effects);
     }
 
-    /// Sends `Prepare` to the participants that have not voted, or only to `to`.
+    /// Sends `Prepare` to the participants that have not voted, or only to `sole_recipient`.
     fn send_prepares(
         &mut self,
         transaction: Transaction,
-        to: Option<NodeId>,
+        sole_recipient: Option<NodeId>,
         effects: &mut Effects<Self>,
     ) {
         let oldest_live = self.coordinator.oldest_live();
@@ -264,7 +270,8 @@ impl TwoPhase {
         else {
             return;
         };
-        let is_recipient = |node: &NodeId| to.is_none_or(|to| to == *node);
+        let is_recipient =
+            |node: &NodeId| sole_recipient.is_none_or(|sole_recipient| sole_recipient == *node);
         for (node, work) in missing.iter().filter(|(node, _)| is_recipient(node)) {
             let message = Message::Prepare {
                 transaction,
@@ -295,7 +302,7 @@ impl TwoPhase {
             return;
         }
         let max_rounds = self.config.options().vote_rounds;
-        let work_bytes = self.bytes_in_transit(transaction);
+        let work_bytes = self.largest_work_in_transit_bytes(transaction);
         let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
@@ -404,10 +411,12 @@ impl TwoPhase {
             } => {
                 // Ignore the vote of an older incarnation once a newer one has been asked. If that
                 // vote is durable, the newer incarnation repeats it.
-                let is_older = |(node, addressed_boot): &(NodeId, Boot)| {
+                let is_from_older_incarnation = |(node, addressed_boot): &(NodeId, Boot)| {
                     *node == from && boot < *addressed_boot
                 };
-                if participants.iter().any(is_older) || !missing.contains_key(&from) {
+                if participants.iter().any(is_from_older_incarnation)
+                    || !missing.contains_key(&from)
+                {
                     return;
                 }
                 // A participant that forgets its no vote may later vote yes and be told the
@@ -453,7 +462,7 @@ impl TwoPhase {
         let lost_transactions = match self.known_boots.get(&from) {
             Some(known_boot) if boot <= *known_boot => return,
             Some(_) => BTreeSet::new(),
-            None => self.awaiting_large_work(from),
+            None => self.transactions_awaiting_large_work(from),
         };
         let known_boot = self.known_boots.entry(from).or_insert(Boot(0));
         if boot <= *known_boot {
@@ -471,7 +480,7 @@ impl TwoPhase {
         for transaction in waiting_transactions {
             self.start_prepare(transaction, effects);
         }
-        self.reprepare(from, boot, &lost_transactions, effects);
+        self.resend_prepares(from, boot, &lost_transactions, effects);
         for transaction in lost_transactions {
             self.delegate(transaction, effects);
             self.arm_vote_timer(transaction, effects);
@@ -483,7 +492,7 @@ impl TwoPhase {
     /// Resends `Prepare` to a participant that restarted before its vote arrived, because the new
     /// incarnation knows the request only if it is in its log. Also resends it for
     /// `lost_transactions`, whose work was lost with the connection.
-    fn reprepare(
+    fn resend_prepares(
         &mut self,
         node: NodeId,
         boot: Boot,
@@ -505,13 +514,13 @@ impl TwoPhase {
                     .find(|(participant, _)| *participant == node)
                 && (*addressed_boot < boot || lost_transactions.contains(transaction))
             {
-                let to = (*addressed_boot >= boot).then_some(node);
+                let sole_recipient = (*addressed_boot >= boot).then_some(node);
                 *addressed_boot = boot.max(*addressed_boot);
-                pending_prepares.push((*transaction, to));
+                pending_prepares.push((*transaction, sole_recipient));
             }
         }
-        for (transaction, to) in pending_prepares {
-            self.send_prepares(transaction, to, effects);
+        for (transaction, sole_recipient) in pending_prepares {
+            self.send_prepares(transaction, sole_recipient, effects);
         }
     }
 

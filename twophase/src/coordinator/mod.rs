@@ -84,7 +84,7 @@ impl LiveTransaction {
 impl Phase {
     /// The nodes other than `own_id` that were sent large work and have not responded, each with the
     /// size of its work.
-    fn large_work(&self, own_id: NodeId) -> impl Iterator<Item = (NodeId, usize)> {
+    fn large_work_sizes(&self, own_id: NodeId) -> impl Iterator<Item = (NodeId, usize)> {
         let (two_phase_work, one_phase_work) = match self {
             Self::Collecting { missing, .. } => (Some(missing), None),
             Self::Delegated { to, work, .. } => (None, Some((*to, work.len()))),
@@ -93,7 +93,7 @@ impl Phase {
         let two_phase_work = two_phase_work.into_iter().flatten();
         let work = two_phase_work.map(|(node, work)| (*node, work.len()));
         let work = work.chain(one_phase_work);
-        work.filter(move |(node, bytes)| *node != own_id && *bytes > LARGE_WORK_BYTES)
+        work.filter(move |(node, work_bytes)| *node != own_id && *work_bytes > LARGE_WORK_BYTES)
     }
 }
 
@@ -120,7 +120,7 @@ impl Coordinator {
     }
 
     /// Marks the recovered unacknowledged decisions as pending since `now`, the startup time.
-    pub(crate) fn mark_unconfirmed(&mut self, now: Time) {
+    pub(crate) fn reset_decision_times(&mut self, now: Time) {
         for live_transaction in self.live.values_mut() {
             *live_transaction.since = now;
         }
@@ -130,13 +130,13 @@ impl Coordinator {
     /// transaction counts from its start, because it waits for its database in the same way. The
     /// search stops at the oldest, since thousands more may be waiting.
     pub(crate) fn unconfirmed_since(&self) -> Option<Time> {
-        let is_waiting = |live_transaction: &&LiveTransaction| match live_transaction.phase {
+        let is_unconfirmed = |live_transaction: &&LiveTransaction| match live_transaction.phase {
             Phase::Decided { .. } | Phase::Delegated { .. } => true,
             Phase::Greeting { .. } | Phase::Collecting { .. } => false,
         };
         self.live
             .values()
-            .find(is_waiting)
+            .find(is_unconfirmed)
             .map(|live_transaction| *live_transaction.since)
     }
 

@@ -155,7 +155,7 @@ impl TwoPhase {
     pub(crate) fn send_decision(
         &mut self,
         transaction: Transaction,
-        to: Option<NodeId>,
+        sole_recipient: Option<NodeId>,
         effects: &mut Effects<Self>,
     ) {
         let oldest_live = Some(self.coordinator.oldest_live());
@@ -176,7 +176,7 @@ impl TwoPhase {
             presumption: live_transaction.presumption,
             oldest_live,
         };
-        let recipients = match to {
+        let recipients = match sole_recipient {
             Some(node) => NodeSet::from_iter([node]),
             None => unacknowledged.clone(),
         };
@@ -260,14 +260,14 @@ impl TwoPhase {
         outcome: Outcome,
         reason: AbortReason,
     ) {
-        if let Some(forgotten) = self.coordinator.live.remove(&transaction) {
+        if let Some(forgotten_transaction) = self.coordinator.live.remove(&transaction) {
             assert!(
-                !forgotten.may_owe_outcome() || planted!(self.config, ForgetsEarly),
+                !forgotten_transaction.may_owe_outcome() || planted!(self.config, ForgetsEarly),
                 "{transaction:?} is forgotten while a participant may need its outcome"
             );
         }
-        let remembered_max = self.config.options().remembered_max;
+        let retained_outcomes_max = self.config.options().remembered_max;
         self.coordinator
-            .retain_outcome(transaction, outcome, reason, remembered_max);
+            .retain_outcome(transaction, outcome, reason, retained_outcomes_max);
     }
 }

@@ -18,7 +18,7 @@ pub(super) struct CommitsSnapshot {
     commits: Vec<Transaction>,
     on_other_servers: BTreeMap<Transaction, String>,
     has_lost_commits: bool,
-    has_forgotten: bool,
+    has_forgotten_commits: bool,
 }
 
 /// The remembered commits that need action on the current server.
@@ -32,7 +32,7 @@ pub(super) struct AuditFindings {
 
 /// Whether the two histories differ only in that the server now has a marker table. If so, no
 /// commit is in question, and only the rows are missing.
-fn has_new_table(old_history: &str, new_history: &str) -> bool {
+fn only_marker_table_was_added(old_history: &str, new_history: &str) -> bool {
     old_history.ends_with(' ') && new_history.starts_with(old_history)
 }
 
@@ -42,17 +42,17 @@ impl CommitsSnapshot {
     }
 
     /// Classifies the commits against a server with this history.
-    pub(super) fn compare(&self, history: &str) -> AuditFindings {
+    pub(super) fn compare(&self, server_history: &str) -> AuditFindings {
         let mut findings = AuditFindings::default();
         for transaction in &self.commits {
             let confirming_history = self
                 .on_other_servers
                 .get(transaction)
                 .unwrap_or(&self.history);
-            if confirming_history.is_empty() || confirming_history == history {
+            if confirming_history.is_empty() || confirming_history == server_history {
                 continue;
             }
-            match has_new_table(confirming_history, history) {
+            match only_marker_table_was_added(confirming_history, server_history) {
                 true => findings.without_row.push(*transaction),
                 false => findings.to_verify.push(*transaction),
             }
@@ -76,7 +76,7 @@ impl Commits {
                 .map(|(t, confirming_history)| (*t, confirming_history.clone()))
                 .collect(),
             has_lost_commits: !self.lost.is_empty(),
-            has_forgotten: self.has_forgotten(),
+            has_forgotten_commits: self.has_forgotten_commits(),
         }
     }
 
@@ -111,8 +111,9 @@ impl Commits {
             self.lost.len() < previous_lost_count || !missing_commits.is_empty();
         let oldest_commit = snapshot.commits.first();
         for transaction in missing_commits {
-            let is_oldest = snapshot.has_forgotten && Some(transaction) == oldest_commit;
-            self.lost.insert(*transaction, is_oldest);
+            let older_may_be_lost =
+                snapshot.has_forgotten_commits && Some(transaction) == oldest_commit;
+            self.lost.insert(*transaction, older_may_be_lost);
         }
     }
 
@@ -164,11 +165,11 @@ mod tests {
             ("server 2 table", vec![transaction(2)], vec![transaction(1)]),
         ] {
             let findings = commits.snapshot().compare(history);
-            let expected = AuditFindings {
+            let expected_findings = AuditFindings {
                 without_row,
                 to_verify,
             };
-            assert_eq!(findings, expected, "{history}");
+            assert_eq!(findings, expected_findings, "{history}");
         }
         let snapshot = commits.snapshot();
         let present_commits = BTreeSet::new();
@@ -229,13 +230,13 @@ mod tests {
             }
             commits.add(transaction(2));
             commits.record_audit(&snapshot, new_history.into(), &[], &BTreeSet::new());
-            let expected = AuditFindings {
+            let expected_findings = AuditFindings {
                 without_row,
                 to_verify,
             };
             assert_eq!(
                 commits.snapshot().compare(new_history),
-                expected,
+                expected_findings,
                 "{old_history}"
             );
             let snapshot = commits.snapshot();

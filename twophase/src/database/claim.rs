@@ -44,7 +44,7 @@ pub(super) struct Claim<D: Dialect> {
     /// The participant has stopped, so its connection must not be kept.
     is_released: AtomicBool,
     /// Number of claims that failed because another participant held the name.
-    failed_claims: AtomicU64,
+    failed_claim_count: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -55,7 +55,7 @@ struct ClaimState<D: Dialect> {
     /// lost.
     backend: Option<D::Backend>,
     /// Since when another participant has held the name.
-    taken_since: Option<Instant>,
+    name_taken_since: Option<Instant>,
     /// The other participant is alive. This one never claims the name again, because it would
     /// mistake the other's prepared transactions for its own.
     is_permanently_taken: bool,
@@ -85,11 +85,11 @@ impl<D: Dialect> Default for Claim<D> {
             state: Mutex::new(ClaimState {
                 session: None,
                 backend: None,
-                taken_since: None,
+                name_taken_since: None,
                 is_permanently_taken: false,
             }),
             is_released: AtomicBool::new(false),
-            failed_claims: AtomicU64::new(0),
+            failed_claim_count: AtomicU64::new(0),
         }
     }
 }
@@ -109,12 +109,12 @@ impl<D: Dialect> Database<D> {
     /// Borrows the connection that holds this participant's name. Fails if the name cannot be
     /// claimed.
     pub(super) async fn claim_connection(&self) -> Result<ClaimGuard<'_, D>, D::Error> {
-        let failed_claims_before = self.claim.failed_claims.load(SeqCst);
+        let failed_claim_count_before = self.claim.failed_claim_count.load(SeqCst);
         let mut state = self.claim.state.lock().await;
         // Share the result of a claim that failed while this call waited for the lock, because each
         // attempt takes a second.
-        if state.taken_since.is_some()
-            && failed_claims_before != self.claim.failed_claims.load(SeqCst)
+        if state.name_taken_since.is_some()
+            && failed_claim_count_before != self.claim.failed_claim_count.load(SeqCst)
         {
             return Err(self.dialect.name_taken_error());
         }
@@ -142,12 +142,13 @@ impl<D: Dialect> Database<D> {
         }
         let name = self.names.prefix();
         if !self.dialect.claim(&mut session, &name).await? {
-            self.claim.failed_claims.fetch_add(1, SeqCst);
-            let taken_since = *state.taken_since.get_or_insert_with(Instant::now);
-            state.is_permanently_taken = taken_since.elapsed() > presumed_alive_after(&self.limits);
+            self.claim.failed_claim_count.fetch_add(1, SeqCst);
+            let name_taken_since = *state.name_taken_since.get_or_insert_with(Instant::now);
+            state.is_permanently_taken =
+                name_taken_since.elapsed() > presumed_alive_after(&self.limits);
             return Err(self.dialect.name_taken_error());
         }
-        state.taken_since = None;
+        state.name_taken_since = None;
         state.backend = Some(self.dialect.backend(&session));
         Ok(session)
     }

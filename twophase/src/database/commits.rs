@@ -6,7 +6,7 @@
 //! newest commits, and saves them across restarts in the checkpoints of the participant's log.
 //! Their marker rows stay in the database until a checkpoint without them is durable.
 
-use super::{Discrepancy, Names};
+use super::{Discrepancy, TransactionNames};
 use bytes::Bytes;
 use consensus_core::{
     DecodeError, NodeId, codec,
@@ -64,8 +64,8 @@ pub(super) struct Commits {
     /// or commits have waited too long.
     pub(super) needs_checkpoint: bool,
     /// Whether commits have been reported to the protocol since the last checkpoint.
-    is_unsaved: bool,
-    /// When `is_unsaved` was first observed.
+    has_unsaved_commits: bool,
+    /// When `has_unsaved_commits` was first observed.
     unsaved_since: Option<Instant>,
     /// The node ID in the transactions' names, for products whose participant may also run without
     /// one.
@@ -134,14 +134,15 @@ impl Commits {
     }
 
     /// Whether any commits have been forgotten.
-    pub(super) fn has_forgotten(&self) -> bool {
+    pub(super) fn has_forgotten_commits(&self) -> bool {
         !self.newest_forgotten.is_empty()
     }
 
     /// Whether `transaction` may have been committed and then forgotten.
     pub(super) fn may_have_forgotten(&self, transaction: Transaction) -> bool {
-        let newest = self.newest_forgotten.get(&transaction.coordinator);
-        newest.is_some_and(|newest| transaction <= *newest) && !self.contains(transaction)
+        let newest_forgotten = self.newest_forgotten.get(&transaction.coordinator);
+        newest_forgotten.is_some_and(|newest_forgotten| transaction <= *newest_forgotten)
+            && !self.contains(transaction)
     }
 
     /// Records the history of a server that confirmed a commit without a marker row. Call it before
@@ -166,12 +167,12 @@ impl Commits {
     /// Records that a commit was reported to the protocol. A checkpoint requested earlier does not
     /// cover it.
     pub(super) const fn mark_unsaved(&mut self) {
-        self.is_unsaved = true;
+        self.has_unsaved_commits = true;
     }
 
     /// Requests a checkpoint if commits have waited too long for one. Called periodically.
     pub(super) fn request_checkpoint_if_overdue(&mut self, now: Instant) {
-        if self.is_unsaved {
+        if self.has_unsaved_commits {
             let unsaved_since = *self.unsaved_since.get_or_insert(now);
             self.needs_checkpoint |= now.duration_since(unsaved_since) >= CHECKPOINT_DELAY_MAX;
         }
@@ -207,10 +208,12 @@ impl Commits {
             })
     }
 
-    /// Whether the marker row `name` may be deleted: it belongs to this participant, and its proof
+    /// Whether the marker row `marker_name` may be deleted: it belongs to this participant, and its proof
     /// is not needed now or after a restart.
-    pub(super) fn may_delete_marker(&self, names: &Names, name: &str) -> bool {
-        let transaction = names.parse_transaction(name).filter(|_| names.is_own(name));
+    pub(super) fn may_delete_marker(&self, names: &TransactionNames, marker_name: &str) -> bool {
+        let transaction = names
+            .parse_transaction(marker_name)
+            .filter(|_| names.is_own(marker_name));
         transaction.is_some_and(|transaction| {
             self.may_have_forgotten(transaction)
                 && !self.may_be_restored(transaction)
@@ -231,9 +234,12 @@ impl Commits {
     }
 
     /// Records that the database has committed a transaction that must abort.
-    pub(super) fn record_reversed(&mut self, transaction: Transaction, is_unknown: bool) {
+    pub(super) fn record_reversed(&mut self, transaction: Transaction, is_unknown_to_log: bool) {
         self.mark_unconfirmed(transaction);
-        self.needs_checkpoint |= self.reversed.insert(transaction, is_unknown).is_none();
+        self.needs_checkpoint |= self
+            .reversed
+            .insert(transaction, is_unknown_to_log)
+            .is_none();
     }
 
     /// Records a commit that the server turns out to lack.
@@ -243,8 +249,8 @@ impl Commits {
 
     /// The commits that the server lacks.
     pub(super) fn lost_commits(&self) -> Vec<(Transaction, Discrepancy)> {
-        let lost = self.lost.iter().map(|(transaction, is_oldest)| {
-            let discrepancy = match is_oldest {
+        let lost = self.lost.iter().map(|(transaction, older_may_be_lost)| {
+            let discrepancy = match older_may_be_lost {
                 true => Discrepancy::LostAndOlder,
                 false => Discrepancy::Lost,
             };
@@ -288,9 +294,9 @@ impl Commits {
             self.remembered_set.remove(&transaction);
             self.on_other_servers.remove(&transaction);
             self.forgotten_but_saved.insert(transaction);
-            let newest = self.newest_forgotten.entry(transaction.coordinator);
-            let newest = newest.or_insert(transaction);
-            *newest = transaction.max(*newest);
+            let newest_forgotten = self.newest_forgotten.entry(transaction.coordinator);
+            let newest_forgotten = newest_forgotten.or_insert(transaction);
+            *newest_forgotten = transaction.max(*newest_forgotten);
         }
         self.checkpointed_count -= FORGET_BATCH_SIZE;
         if let Some(pending_checkpoint) = &mut self.pending_checkpoint {
@@ -311,7 +317,7 @@ impl Commits {
             });
         }
         self.needs_checkpoint = false;
-        (self.is_unsaved, self.unsaved_since) = (false, None);
+        (self.has_unsaved_commits, self.unsaved_since) = (false, None);
         let history = self.history.clone();
         let order = self.order.iter().copied().collect();
         let newest_forgotten = self.newest_forgotten.values().copied().collect();
@@ -330,13 +336,13 @@ impl Commits {
                 lost: self
                     .lost
                     .iter()
-                    .map(|(t, is_oldest)| (*t, *is_oldest))
+                    .map(|(t, older_may_be_lost)| (*t, *older_may_be_lost))
                     .collect(),
                 elsewhere: self.on_other_servers.clone().into_iter().collect(),
                 reversed: self
                     .reversed
                     .iter()
-                    .map(|(t, is_unknown)| (*t, *is_unknown))
+                    .map(|(t, is_unknown_to_log)| (*t, *is_unknown_to_log))
                     .collect(),
             },
         };
@@ -441,9 +447,9 @@ mod tests {
         }
     }
 
-    fn commits_up_to(count: u64) -> Commits {
+    fn commits_up_to(commit_count: u64) -> Commits {
         let mut commits = Commits::default();
-        (1..=count).for_each(|sequence| commits.add(transaction(sequence)));
+        (1..=commit_count).for_each(|sequence| commits.add(transaction(sequence)));
         commits
     }
 
@@ -456,20 +462,20 @@ mod tests {
 
     #[test]
     fn a_commit_is_not_forgotten_before_its_checkpoint_is_durable() {
-        let count = (REMEMBERED_MIN + FORGET_BATCH_SIZE) as u64;
-        let mut commits = commits_up_to(count);
+        let commit_count = (REMEMBERED_MIN + FORGET_BATCH_SIZE) as u64;
+        let mut commits = commits_up_to(commit_count);
         assert!(!commits.forget_oldest_batch());
         commits.save();
         assert!(!commits.forget_oldest_batch());
         // This vote preceded the checkpoint, so it proves nothing about it.
         commits.record_outcome(transaction(1), Outcome::Commit);
         assert!(!commits.forget_oldest_batch());
-        commits.record_yes_vote(transaction(count + 1));
-        commits.record_outcome(transaction(count + 1), Outcome::Commit);
+        commits.record_yes_vote(transaction(commit_count + 1));
+        commits.record_outcome(transaction(commit_count + 1), Outcome::Commit);
         assert!(commits.forget_oldest_batch());
         assert!(commits.may_have_forgotten(transaction(FORGET_BATCH_SIZE as u64)));
         assert!(!commits.may_have_forgotten(transaction(FORGET_BATCH_SIZE as u64 + 1)));
-        assert!(commits.contains(transaction(count)) && !commits.contains(transaction(1)));
+        assert!(commits.contains(transaction(commit_count)) && !commits.contains(transaction(1)));
     }
 
     /// At 20 commits per day, a checkpoint every 1,000 commits takes seven weeks. By then a server
@@ -561,9 +567,9 @@ mod tests {
             [transaction(1), transaction(2)]
         );
         commits.record_audit(&snapshot, "new".into(), &[transaction(1)], &BTreeSet::new());
-        let count = (REMEMBERED_MIN + FORGET_BATCH_SIZE) as u64;
-        (3..=count).for_each(|sequence| commits.add(transaction(sequence)));
-        save(&mut commits, count + 1);
+        let commit_count = (REMEMBERED_MIN + FORGET_BATCH_SIZE) as u64;
+        (3..=commit_count).for_each(|sequence| commits.add(transaction(sequence)));
+        save(&mut commits, commit_count + 1);
         assert!(commits.forget_oldest_batch());
         assert!(!commits.is_recent(transaction(1)) && commits.contains(transaction(1)));
         let mut restored_commits = Commits::default();
@@ -584,32 +590,32 @@ mod tests {
     /// Otherwise a restart of the node and its database would find them missing.
     #[test]
     fn a_row_stays_as_long_as_a_checkpoint_on_disk_has_its_commit() {
-        let count = (REMEMBERED_MIN + FORGET_BATCH_SIZE) as u64;
-        let mut commits = commits_up_to(count);
-        let names = Names::new(ClusterId(7), "node2".into());
+        let commit_count = (REMEMBERED_MIN + FORGET_BATCH_SIZE) as u64;
+        let mut commits = commits_up_to(commit_count);
+        let names = TransactionNames::new(ClusterId(7), "node2".into());
         let may_delete_marker =
             |commits: &Commits| commits.may_delete_marker(&names, &names.name(transaction(1)));
-        save(&mut commits, count + 1);
+        save(&mut commits, commit_count + 1);
         assert!(commits.forget_oldest_batch());
         assert!(!may_delete_marker(&commits), "it is in the only checkpoint");
         commits.save();
         assert!(!may_delete_marker(&commits), "the next may not be on disk");
-        save(&mut commits, count + 2);
+        save(&mut commits, commit_count + 2);
         assert!(may_delete_marker(&commits));
     }
 
     /// The transaction waited for a slow participant while thousands committed.
     #[test]
     fn a_row_stays_as_long_as_its_commit_is_not_confirmed() {
-        let count = (REMEMBERED_MIN + FORGET_BATCH_SIZE) as u64;
+        let commit_count = (REMEMBERED_MIN + FORGET_BATCH_SIZE) as u64;
         let mut commits = Commits::default();
         commits.record_yes_vote(transaction(1));
-        (2..=count + 1).for_each(|sequence| commits.add(transaction(sequence)));
-        save(&mut commits, count + 2);
+        (2..=commit_count + 1).for_each(|sequence| commits.add(transaction(sequence)));
+        save(&mut commits, commit_count + 2);
         assert!(commits.forget_oldest_batch());
-        save(&mut commits, count + 3);
-        let names = |participant: &str| Names::new(ClusterId(7), participant.into());
-        let (own_names, other_names) = (names("node2"), names("node3"));
+        save(&mut commits, commit_count + 3);
+        let names_of = |participant: &str| TransactionNames::new(ClusterId(7), participant.into());
+        let (own_names, other_names) = (names_of("node2"), names_of("node3"));
         let may_delete_marker = |commits: &Commits, sequence| {
             commits.may_delete_marker(&own_names, &own_names.name(transaction(sequence)))
         };

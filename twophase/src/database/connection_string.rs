@@ -90,14 +90,14 @@ pub(crate) struct ClientFiles {
 impl ClientFiles {
     /// Fails if only one of the files is given. `parameter_names` are the two parameters.
     pub(crate) fn new(
-        certificate: Option<String>,
-        key: Option<String>,
+        certificate_path: Option<String>,
+        key_path: Option<String>,
         parameter_names: &str,
     ) -> Result<Option<Self>, ConnectionStringError> {
-        match (certificate, key) {
-            (Some(certificate), Some(key)) => Ok(Some(Self {
-                certificate: certificate.into(),
-                key: key.into(),
+        match (certificate_path, key_path) {
+            (Some(certificate_path), Some(key_path)) => Ok(Some(Self {
+                certificate: certificate_path.into(),
+                key: key_path.into(),
             })),
             (None, None) => Ok(None),
             _ => Err(invalid_string_error(format!(

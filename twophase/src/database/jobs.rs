@@ -1,7 +1,7 @@
 //! Executes and prepares one transaction in the database, up to the vote.
 
 use super::{
-    Dialect, Discrepancy, HAS_ROW, Limits, Names, Preparation, Refusal, Work,
+    Dialect, Discrepancy, HAS_ROW, Limits, Preparation, Refusal, TransactionNames, Work,
     claim::Claim,
     commits::Commits,
     outcome::Decision,
@@ -30,9 +30,9 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct Database<D: Dialect> {
     pub(super) dialect: Arc<D>,
-    pub(super) names: Names,
+    pub(super) names: TransactionNames,
     pub(super) limits: Limits,
-    pub(super) first_run: OnceLock<bool>,
+    pub(super) cached_is_first_run: OnceLock<bool>,
     pub(super) claim: Claim<D>,
     work_pool: Pool<D>,
     pub(super) decision_pool: Pool<D>,
@@ -62,7 +62,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl<D: Dialect> Database<D> {
-    pub(super) fn new(dialect: D, names: Names, limits: Limits) -> Self {
+    pub(super) fn new(dialect: D, names: TransactionNames, limits: Limits) -> Self {
         let dialect = Arc::new(dialect);
         let new_pool = || Pool::new(Arc::clone(&dialect), limits.connections);
         let commits = Commits::for_node(dialect.node());
@@ -73,7 +73,7 @@ impl<D: Dialect> Database<D> {
             names,
             limits,
             dialect,
-            first_run: OnceLock::new(),
+            cached_is_first_run: OnceLock::new(),
             failure: Mutex::default(),
             has_panicked: AtomicBool::new(false),
             has_incomplete_wrapper: AtomicBool::new(false),
@@ -197,7 +197,7 @@ impl<D: Dialect> Database<D> {
         &self,
         transaction: Transaction,
         work_bytes: Bytes,
-        work: &dyn Work<D>,
+        executor: &dyn Work<D>,
         cancel_signal: &Notify,
         stale_name: Option<String>,
     ) -> (Vote, Leftovers<D::Backend>) {
@@ -207,7 +207,7 @@ impl<D: Dialect> Database<D> {
         };
         let work_timeout = self.limits.work_timeout;
         let vote = tokio::select! {
-            vote = self.try_prepare(transaction, work_bytes, work, &mut leftovers) => vote,
+            vote = self.try_prepare(transaction, work_bytes, executor, &mut leftovers) => vote,
             () = tokio::time::sleep(work_timeout) => {
                 no_vote(format!("the work did not end within {work_timeout:?}, {}", Limits::WORK_TIMEOUT_HINT).as_str())
             }
@@ -221,7 +221,7 @@ impl<D: Dialect> Database<D> {
         &self,
         transaction: Transaction,
         work_bytes: Bytes,
-        work: &dyn Work<D>,
+        executor: &dyn Work<D>,
         leftovers: &mut Leftovers<D::Backend>,
     ) -> Vote {
         if let Some(name) = leftovers.name.clone() {
@@ -229,12 +229,16 @@ impl<D: Dialect> Database<D> {
             leftovers.name = None;
         }
         // Until the prepare, every failure is a no vote, because a lost connection rolls back.
-        let name = self.names.name(transaction);
+        let transaction_name = self.names.name(transaction);
         // Leave at least half of the limit for the work itself. Under overload some transactions
         // then complete, instead of all starting and timing out.
         let begin_timeout = self.limits.work_timeout / 2;
         let requested_at = Instant::now();
-        let mut pooled_session = match tokio::time::timeout(begin_timeout, self.begin(&name)).await
+        let mut pooled_session = match tokio::time::timeout(
+            begin_timeout,
+            self.begin(&transaction_name),
+        )
+        .await
         {
             Ok(Ok(pooled_session)) => pooled_session,
             Ok(Err(reason)) => return no_vote(reason),
@@ -248,17 +252,24 @@ impl<D: Dialect> Database<D> {
             }
         };
         leftovers.backend = Some(self.dialect.backend(&pooled_session.session));
-        if let Err(Refusal(reason)) = work.perform(&mut pooled_session.session, work_bytes).await {
+        if let Err(Refusal(reason)) = executor
+            .perform(&mut pooled_session.session, work_bytes)
+            .await
+        {
             // If the rollback fails, the connection is closed, which also rolls back.
-            let rollback = self.dialect.roll_back(&mut pooled_session.session, &name);
+            let rollback = self
+                .dialect
+                .roll_back(&mut pooled_session.session, &transaction_name);
             if rollback.await.is_ok() {
                 pooled_session.release_with_reset().await;
             }
             *leftovers = Leftovers::EMPTY;
             return Vote::No { reason };
         }
-        leftovers.name = Some(name.clone());
-        let (vote, needs_no_rollback) = self.prepare_and_vote(&name, pooled_session).await;
+        leftovers.name = Some(transaction_name.clone());
+        let (vote, needs_no_rollback) = self
+            .prepare_and_vote(&transaction_name, pooled_session)
+            .await;
         leftovers.backend = None;
         if needs_no_rollback {
             leftovers.name = None;
@@ -267,17 +278,21 @@ impl<D: Dialect> Database<D> {
     }
 
     /// Begins a transaction that is tagged with its unique name.
-    async fn begin(&self, name: &str) -> Result<PooledSession<'_, D>, D::Error> {
+    async fn begin(&self, transaction_name: &str) -> Result<PooledSession<'_, D>, D::Error> {
         self.claim_connection().await?.put_back();
         let mut pooled_session = self.work_pool.checkout().await?;
-        match self.dialect.begin(&mut pooled_session.session, name).await {
+        match self
+            .dialect
+            .begin(&mut pooled_session.session, transaction_name)
+            .await
+        {
             Ok(()) => {}
             // The server restarted while the connection was idle.
             Err(_) if self.dialect.is_closed(&pooled_session.session) => {
                 drop(pooled_session);
                 pooled_session = self.work_pool.checkout().await?;
                 self.dialect
-                    .begin(&mut pooled_session.session, name)
+                    .begin(&mut pooled_session.session, transaction_name)
                     .await?;
             }
             Err(error) => return Err(error),
@@ -289,20 +304,20 @@ impl<D: Dialect> Database<D> {
     /// prepared although the vote is no.
     async fn prepare_and_vote(
         &self,
-        name: &str,
+        transaction_name: &str,
         mut pooled_session: PooledSession<'_, D>,
     ) -> (Vote, bool) {
         let backend = self.dialect.backend(&pooled_session.session);
         let preparation = match self
             .dialect
-            .prepare(&mut pooled_session.session, name)
+            .prepare(&mut pooled_session.session, transaction_name)
             .await
         {
             Ok(preparation) => preparation,
             Err(error) if self.dialect.is_server_response(&error) => return (no_vote(error), true),
             Err(error) => {
                 drop(pooled_session);
-                return match self.was_prepared(name, &backend).await {
+                return match self.was_prepared(transaction_name, &backend).await {
                     Ok(true) => {
                         let redo = Bytes::from_static(HAS_ROW);
                         (Vote::Yes { redo }, true)
@@ -437,7 +452,7 @@ fn no_vote(reason: impl Into<Refusal>) -> Vote {
 #[derive(Debug)]
 pub(super) struct Retry {
     /// Number of failed attempts.
-    pub(super) failures: u32,
+    pub(super) failure_count: u32,
     /// When the current attempt began.
     started_at: Instant,
 }
@@ -449,16 +464,16 @@ impl Default for Retry {
 }
 
 impl Retry {
-    pub(super) fn after_failures(failures: u32) -> Self {
+    pub(super) fn after_failures(failure_count: u32) -> Self {
         Self {
-            failures,
+            failure_count,
             started_at: Instant::now(),
         }
     }
 
     pub(super) async fn back_off(&mut self) {
-        let delay = RETRY_DELAY_MIN * (1 << self.failures.min(10));
+        let delay = RETRY_DELAY_MIN * (1 << self.failure_count.min(10));
         tokio::time::sleep(delay.min(RETRY_DELAY_MAX)).await;
-        *self = Self::after_failures(self.failures + 1);
+        *self = Self::after_failures(self.failure_count + 1);
     }
 }

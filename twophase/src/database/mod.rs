@@ -40,7 +40,7 @@ mod unsettled;
 pub(crate) use claim::claim_idle_timeout;
 pub use connection_string::ConnectionStringError;
 pub(crate) use jobs::Database;
-pub(crate) use name::Names;
+pub(crate) use name::TransactionNames;
 pub(crate) use participation::Participation;
 pub(crate) use public_api::public_api;
 pub use unsettled::{Discrepancy, Unsettled};
@@ -217,14 +217,14 @@ pub(crate) trait Dialect: Debug + Send + Sync + 'static {
     fn insert_markers(
         &self,
         session: &mut Self::Session,
-        names: &[String],
+        marker_names: &[String],
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
     /// Deletes marker rows.
     fn delete_markers(
         &self,
         session: &mut Self::Session,
-        names: &[String],
+        marker_names: &[String],
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
     /// If the session has no marker table, returns its server's identity in the format of
@@ -320,10 +320,10 @@ impl Limits {
             ("statement_timeout", statement_timeout),
             ("sweep", sweep_interval),
         ];
-        let mut too_short = settings
+        let mut too_short_settings = settings
             .into_iter()
             .filter(|(_, value)| *value < Duration::from_millis(1));
-        too_short.next().map(|(name, _)| name)
+        too_short_settings.next().map(|(name, _)| name)
     }
 }
 

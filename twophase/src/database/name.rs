@@ -9,14 +9,14 @@ const SOLE_PARTICIPANT: &str = "database";
 /// The naming scheme for one participant's prepared transactions. Names are unique among all
 /// participants of a server and shorter than 128 bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Names {
+pub(crate) struct TransactionNames {
     cluster: ClusterId,
     /// Contains no colon and is not purely numeric.
     participant: String,
     is_sole_participant: bool,
 }
 
-impl Names {
+impl TransactionNames {
     pub(crate) const fn new(cluster: ClusterId, participant: String) -> Self {
         Self {
             cluster,
@@ -130,8 +130,10 @@ mod tests {
 
     #[test]
     fn name_round_trips_and_foreign_names_are_not_ours() {
-        let names = |cluster, participant: &str| Names::new(ClusterId(cluster), participant.into());
-        let own_names = names(u128::MAX, "node65535");
+        let names_of = |cluster, participant: &str| {
+            TransactionNames::new(ClusterId(cluster), participant.into())
+        };
+        let own_names = names_of(u128::MAX, "node65535");
         let transaction = Transaction {
             coordinator: NodeId(u16::MAX),
             boot: Boot(u32::MAX),
@@ -149,12 +151,13 @@ mod tests {
         );
         assert!(
             !own_names.is_own(&legacy_name)
-                && Names::for_sole_participant(own_names.cluster, "5").is_own(&legacy_name)
+                && TransactionNames::for_sole_participant(own_names.cluster, "5")
+                    .is_own(&legacy_name)
         );
         let prefix = own_names.prefix();
         for foreign_name in [
-            names(8, "node65535").name(transaction),
-            names(u128::MAX, "node1").name(transaction),
+            names_of(8, "node65535").name(transaction),
+            names_of(u128::MAX, "node1").name(transaction),
             format!("{prefix}1:1"),
             format!("{prefix}01:1:1"),
             format!("{prefix}1:1:1:1"),
@@ -172,22 +175,22 @@ mod tests {
 
     #[test]
     fn a_database_keeps_its_names_when_its_oid_changes() {
-        let names = |participant: &str| Names::new(ClusterId(7), participant.into());
+        let names_of = |participant: &str| TransactionNames::new(ClusterId(7), participant.into());
         let transaction = Transaction {
             coordinator: NodeId(1),
             boot: Boot(2),
             sequence: 3,
         };
-        let former_names = names("database5");
+        let former_names = names_of("database5");
         let name = former_names.name(transaction);
-        let own_names = Names::for_sole_participant(ClusterId(7), "16384");
+        let own_names = TransactionNames::for_sole_participant(ClusterId(7), "16384");
         assert_eq!(own_names.parse_transaction(&name), Some(transaction));
         assert!(
             own_names.is_registration(&former_names.prefix())
                 && own_names.is_registration(&own_names.prefix())
         );
         assert!(!own_names.is_registration(&name));
-        let node_names = names("node5");
+        let node_names = names_of("node5");
         assert_eq!(
             own_names.parse_transaction(&node_names.name(transaction)),
             None
@@ -195,19 +198,19 @@ mod tests {
         assert!(!own_names.is_registration(&node_names.prefix()));
         // A node may previously have run as the only participant in its database.
         assert_eq!(
-            names("node6").transaction_proven_by(&name),
+            names_of("node6").transaction_proven_by(&name),
             Some(transaction)
         );
-        assert_eq!(names("node6").parse_transaction(&name), None);
+        assert_eq!(names_of("node6").parse_transaction(&name), None);
         assert_eq!(
-            names("node6").transaction_proven_by(&node_names.name(transaction)),
+            names_of("node6").transaction_proven_by(&node_names.name(transaction)),
             None
         );
         // Participants with their own node ID may share a database.
         assert_eq!(
-            names("node6").parse_transaction(&node_names.name(transaction)),
+            names_of("node6").parse_transaction(&node_names.name(transaction)),
             None
         );
-        assert!(!names("node6").is_registration(&node_names.prefix()));
+        assert!(!names_of("node6").is_registration(&node_names.prefix()));
     }
 }

@@ -45,7 +45,7 @@ impl<D: Dialect> Database<D> {
             }
             retry.back_off().await;
         };
-        if retry.failures > 0 {
+        if retry.failure_count > 0 {
             self.clear_failure();
         }
         discrepancy
@@ -80,9 +80,9 @@ impl<D: Dialect> Database<D> {
             .finish(&mut pooled_session.session, name, outcome);
         let response = response.await?;
         let is_unconfirmed = matches!(response, FinishResponse::Unconfirmed(_));
-        let server = Some(self.dialect.server_identity(&pooled_session.session));
+        let server_identity = Some(self.dialect.server_identity(&pooled_session.session));
         let result = match response {
-            FinishResponse::NotFound if *applied_on_server == server => {
+            FinishResponse::NotFound if *applied_on_server == server_identity => {
                 self.confirm_durable(&mut pooled_session.session).await?
             }
             FinishResponse::NotFound => {
@@ -91,17 +91,17 @@ impl<D: Dialect> Database<D> {
             }
             FinishResponse::RetryLater(reason) => AttemptResult::RetryLater(reason),
             FinishResponse::Unconfirmed(reason) => {
-                *applied_on_server = server;
+                *applied_on_server = server_identity;
                 AttemptResult::RetryLater(reason)
             }
             FinishResponse::Confirmed => {
-                *applied_on_server = server;
+                *applied_on_server = server_identity;
                 AttemptResult::Finished(None)
             }
         };
         let is_committed =
             matches!(result, AttemptResult::Finished(None)) && outcome == Outcome::Commit;
-        let has_row = match decision.redo.is_empty() {
+        let has_marker_row = match decision.redo.is_empty() {
             // Only the first release prepared transactions without a marker row, and it used its
             // own names.
             true => *name != self.names.legacy_name(decision.transaction),
@@ -113,12 +113,12 @@ impl<D: Dialect> Database<D> {
             self.record_confirming_server(&pooled_session.session, decision.transaction);
             self.commits().add(decision.transaction);
         }
-        if (is_committed || is_unconfirmed) && !has_row {
+        if (is_committed || is_unconfirmed) && !has_marker_row {
             // If a marker table exists by now, a restart or a later survey would find the row
             // missing.
-            let names = core::slice::from_ref(name);
+            let marker_names = core::slice::from_ref(name);
             self.dialect
-                .insert_markers(&mut pooled_session.session, names)
+                .insert_markers(&mut pooled_session.session, marker_names)
                 .await?;
         }
         // Skip the reset, which is another query: the result must be reported now (see above).
@@ -128,8 +128,9 @@ impl<D: Dialect> Database<D> {
 
     /// Remembers which server has a commit, if no marker row proves it there.
     fn record_confirming_server(&self, session: &D::Session, transaction: Transaction) {
-        if let Some(server) = self.dialect.identity_if_no_marker_table(session) {
-            self.commits().record_confirming_server(transaction, server);
+        if let Some(server_identity) = self.dialect.identity_if_no_marker_table(session) {
+            self.commits()
+                .record_confirming_server(transaction, server_identity);
         }
     }
 
@@ -212,8 +213,8 @@ impl<D: Dialect> Database<D> {
     /// proof of its commits, so those that the log replays are assumed to be applied, as that
     /// release did, and are listed.
     pub(super) async fn is_first_run(&self, session: &mut D::Session) -> Result<bool, D::Error> {
-        if let Some(cached) = self.first_run.get() {
-            return Ok(*cached);
+        if let Some(cached_is_first_run) = self.cached_is_first_run.get() {
+            return Ok(*cached_is_first_run);
         }
         let registration_marker = self.names.prefix();
         let is_first_run = match self.dialect.list_markers(session).await? {
@@ -228,7 +229,7 @@ impl<D: Dialect> Database<D> {
             // the first release.
             None => true,
         };
-        Ok(*self.first_run.get_or_init(|| is_first_run))
+        Ok(*self.cached_is_first_run.get_or_init(|| is_first_run))
     }
 
     /// Applies the outcome that an operator chose, or finds that the database contradicts it: an
@@ -246,7 +247,7 @@ impl<D: Dialect> Database<D> {
             self.record_error(&error, &retry);
             retry.back_off().await;
         }
-        if retry.failures > 0 {
+        if retry.failure_count > 0 {
             self.clear_failure();
         }
         None
@@ -266,20 +267,21 @@ impl<D: Dialect> Database<D> {
         match decision.outcome {
             Outcome::Commit => {
                 // Write the marker row, so that the commit is not reported missing again.
-                let names = core::slice::from_ref(name);
-                self.dialect.insert_markers(session, names).await?;
+                let marker_names = core::slice::from_ref(name);
+                self.dialect.insert_markers(session, marker_names).await?;
                 self.record_confirming_server(&pooled_session.session, transaction);
             }
             Outcome::Abort if is_committed => {
                 // Delete the marker row, which proves a commit whose work has since been undone.
-                let mut rows = self
+                let mut marker_names = self
                     .dialect
                     .list_markers(session)
                     .await?
                     .unwrap_or_default();
-                rows.retain(|name| self.names.transaction_proven_by(name) == Some(transaction));
-                if !rows.is_empty() {
-                    self.dialect.delete_markers(session, &rows).await?;
+                marker_names
+                    .retain(|name| self.names.transaction_proven_by(name) == Some(transaction));
+                if !marker_names.is_empty() {
+                    self.dialect.delete_markers(session, &marker_names).await?;
                 }
             }
             // The work is absent, and a marker row would claim the opposite.

@@ -2,7 +2,7 @@
 //! the protocol.
 
 use super::{
-    Database, Dialect, Limits, Names, Work,
+    Database, Dialect, Limits, TransactionNames, Work,
     scheduler::{Scheduler, SchedulerInput},
 };
 use bytes::Bytes;
@@ -61,9 +61,9 @@ impl<D: Dialect> Participation<D> {
     /// recovery, they are read after the recovery.
     pub(crate) async fn start(
         dialect: D,
-        names: Names,
+        names: TransactionNames,
         limits: Limits,
-        work: Arc<dyn Work<D>>,
+        executor: Arc<dyn Work<D>>,
     ) -> Result<Self, D::Error> {
         let database = Arc::new(Database::new(dialect, names, limits));
         let survey = match database.survey(true).await {
@@ -76,7 +76,8 @@ impl<D: Dialect> Participation<D> {
         };
         let (input_tx, input_rx) = unbounded_channel();
         let outbox = Arc::<Outbox>::default();
-        let scheduler = Scheduler::open(Arc::clone(&database), work, Arc::clone(&outbox), survey);
+        let scheduler =
+            Scheduler::open(Arc::clone(&database), executor, Arc::clone(&outbox), survey);
         let scheduler_task = tokio::spawn(scheduler.run(input_rx));
         Ok(Self {
             input_tx,
@@ -150,11 +151,11 @@ impl<D: Dialect> Resource for Participation<D> {
 
     fn is_waiting(&self) -> bool {
         // A poll may be followed by a checkpoint, which would replace the state that was not restored.
-        self.restore_failure.is_none() && self.outbox.has_pending.load(SeqCst)
+        self.restore_failure.is_none() && self.outbox.needs_poll.load(SeqCst)
     }
 
     fn take(&mut self, requests: &mut Vec<Request>) {
-        self.outbox.has_pending.store(false, SeqCst);
+        self.outbox.needs_poll.store(false, SeqCst);
         // Without the saved commits, a prepared transaction that has committed would be aborted.
         if self.restore_failure.is_some() {
             return;
@@ -188,10 +189,10 @@ impl<D: Dialect> Resource for Participation<D> {
         };
         // List the lost commits now, because the database may not respond for a long time.
         self.database.refresh_lost_commits();
-        for (transaction, is_unknown) in reversed_transactions {
+        for (transaction, is_unknown_to_log) in reversed_transactions {
             let _ = self
                 .input_tx
-                .send(SchedulerInput::Reversed(transaction, is_unknown));
+                .send(SchedulerInput::Reversed(transaction, is_unknown_to_log));
         }
         let _ = self.input_tx.send(SchedulerInput::Survey);
     }
@@ -221,7 +222,7 @@ impl<D: Dialect> Resource for Participation<D> {
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     requests: Mutex<Vec<Request>>,
-    has_pending: AtomicBool,
+    needs_poll: AtomicBool,
     waker: Mutex<Option<Waker>>,
 }
 
@@ -237,7 +238,7 @@ impl Outbox {
 
     /// Signals that there are requests or that a checkpoint is due.
     pub(super) fn wake(&self) {
-        self.has_pending.store(true, SeqCst);
+        self.needs_poll.store(true, SeqCst);
         if let Some(waker) = &*self.lock(&self.waker) {
             waker.wake_by_ref();
         }

@@ -14,7 +14,7 @@ pub(super) struct Pool<D: Dialect> {
     dialect: Arc<D>,
     permits: Semaphore,
     /// The idle connections, each with the time at which it became idle.
-    idle: Mutex<Vec<(Instant, D::Session)>>,
+    idle_sessions: Mutex<Vec<(Instant, D::Session)>>,
 }
 
 /// A connection for one job. Dropping it closes the connection;
@@ -27,16 +27,18 @@ pub(super) struct PooledSession<'a, D: Dialect> {
 }
 
 impl<D: Dialect> Pool<D> {
-    pub(super) fn new(dialect: Arc<D>, size: usize) -> Self {
+    pub(super) fn new(dialect: Arc<D>, connections_max: usize) -> Self {
         Self {
             dialect,
-            permits: Semaphore::new(size.clamp(1, Semaphore::MAX_PERMITS)),
-            idle: Mutex::default(),
+            permits: Semaphore::new(connections_max.clamp(1, Semaphore::MAX_PERMITS)),
+            idle_sessions: Mutex::default(),
         }
     }
 
     fn lock_idle(&self) -> MutexGuard<'_, Vec<(Instant, D::Session)>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.idle_sessions
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Closes the connections that were already idle at `requested_at`, the time of a request that

@@ -66,7 +66,7 @@ enum ActiveJob {
 /// Schedules the jobs of all transactions of a database.
 pub(super) struct Scheduler<D: Dialect> {
     database: Arc<Database<D>>,
-    work: Arc<dyn Work<D>>,
+    executor: Arc<dyn Work<D>>,
     outbox: Arc<Outbox>,
     jobs: JoinSet<JobResult<D::Backend>>,
     active_jobs: BTreeMap<Transaction, ActiveJob>,
@@ -104,13 +104,13 @@ impl<D: Dialect> Scheduler<D> {
     /// `survey` is `None` if the server is in recovery or another participant still holds the name.
     pub(super) fn open(
         database: Arc<Database<D>>,
-        work: Arc<dyn Work<D>>,
+        executor: Arc<dyn Work<D>>,
         outbox: Arc<Outbox>,
         survey: Option<Survey>,
     ) -> Self {
         let mut scheduler = Self {
             database,
-            work,
+            executor,
             outbox,
             jobs: JoinSet::new(),
             active_jobs: BTreeMap::new(),
@@ -193,8 +193,8 @@ impl<D: Dialect> Scheduler<D> {
                 }
                 self.database.commits().mark_unconfirmed(transaction);
             }
-            SchedulerInput::Reversed(transaction, is_unknown) => {
-                if is_unknown {
+            SchedulerInput::Reversed(transaction, is_unknown_to_log) => {
+                if is_unknown_to_log {
                     self.unlogged_commits.insert(transaction);
                 }
                 self.unconfirmed_decisions
@@ -217,7 +217,7 @@ impl<D: Dialect> Scheduler<D> {
                 .outbox
                 .push_request(Request::Vote { transaction, vote });
         }
-        let (database, work) = (Arc::clone(&self.database), Arc::clone(&self.work));
+        let (database, executor) = (Arc::clone(&self.database), Arc::clone(&self.executor));
         let cancel_signal = Arc::<Notify>::default();
         let job = ActiveJob::Preparing(Arc::clone(&cancel_signal), None);
         self.active_jobs.insert(transaction, job);
@@ -227,8 +227,13 @@ impl<D: Dialect> Scheduler<D> {
             // closes the connection, which rolls back.
             let mut task = JoinSet::new();
             task.spawn(async move {
-                let attempt =
-                    database.prepare(transaction, work_bytes, &*work, &cancel_signal, stale_name);
+                let attempt = database.prepare(
+                    transaction,
+                    work_bytes,
+                    &*executor,
+                    &cancel_signal,
+                    stale_name,
+                );
                 attempt.await
             });
             let reason = Bytes::from_static(b"the work panicked");
@@ -377,9 +382,9 @@ impl<D: Dialect> Scheduler<D> {
         // Keep a retry from mistaking it for a commit of the first release.
         self.yes_votes.insert(transaction);
         self.legacy_votes.remove(&transaction);
-        let is_unknown = self.unlogged_commits.contains(&transaction);
+        let is_unknown_to_log = self.unlogged_commits.contains(&transaction);
         let reported_discrepancy = match discrepancy {
-            Discrepancy::Committed if is_unknown => Discrepancy::Unknown,
+            Discrepancy::Committed if is_unknown_to_log => Discrepancy::Unknown,
             discrepancy => discrepancy,
         };
         self.database
@@ -391,7 +396,7 @@ impl<D: Dialect> Scheduler<D> {
             // Save it in a checkpoint, because the protocol does not repeat an abort after a
             // restart.
             let mut commits = self.database.commits();
-            commits.record_reversed(transaction, is_unknown);
+            commits.record_reversed(transaction, is_unknown_to_log);
             drop(commits);
             self.wake_for_checkpoint();
         }
@@ -431,12 +436,12 @@ impl<D: Dialect> Scheduler<D> {
     }
 
     fn record_commit(&mut self, transaction: Transaction) {
-        let has_forgotten = {
+        let has_forgotten_commits = {
             let mut commits = self.database.commits();
             commits.add(transaction);
             commits.forget_oldest_batch()
         };
-        if has_forgotten {
+        if has_forgotten_commits {
             let database = Arc::clone(&self.database);
             self.jobs.spawn(async move {
                 // On failure, the next batch of forgotten commits retries the cleanup.
@@ -513,7 +518,7 @@ impl<D: Dialect> Scheduler<D> {
             loop {
                 match database.survey(is_first_survey).await {
                     Ok(survey) => {
-                        if retry.failures > 0 {
+                        if retry.failure_count > 0 {
                             database.clear_failure();
                         }
                         break JobResult::Surveyed(survey);

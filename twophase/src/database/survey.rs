@@ -65,16 +65,16 @@ impl<D: Dialect> Database<D> {
             to_verify,
         } = snapshot.compare(&history);
         if !without_row.is_empty() {
-            let names = without_row.iter().map(|t| self.names.name(*t));
-            let names: Vec<_> = names.collect();
-            self.dialect.insert_markers(session, &names).await?;
+            let marker_names = without_row.iter().map(|t| self.names.name(*t));
+            let marker_names: Vec<_> = marker_names.collect();
+            self.dialect.insert_markers(session, &marker_names).await?;
         }
         let prepared_names = self.dialect.list_prepared(session).await?;
         let transactions = prepared_names.into_iter().filter_map(|(name, _)| {
             let transaction = self.names.parse_transaction(&name)?;
             Some((transaction, name))
         });
-        let prepared: Vec<_> = transactions.collect();
+        let prepared_transactions: Vec<_> = transactions.collect();
         let (mut proven_commits, mut own_commits) = (BTreeSet::new(), Vec::new());
         if is_first_survey || !to_verify.is_empty() || snapshot.has_lost_commits() {
             // Read the rows after the prepared list, so that a transaction that an operator commits
@@ -96,7 +96,7 @@ impl<D: Dialect> Database<D> {
         }
         claim_guard.put_back();
         // Transactions that are still prepared are not missing: they will be committed again.
-        let prepared_set: BTreeSet<_> = prepared
+        let prepared_set: BTreeSet<_> = prepared_transactions
             .iter()
             .map(|(transaction, _)| *transaction)
             .collect();
@@ -106,14 +106,14 @@ impl<D: Dialect> Database<D> {
         });
         let mut commits = self.commits();
         commits.record_audit(&snapshot, history, &missing_commits, &proven_commits);
-        let committed = if is_first_survey {
+        let committed_transactions = if is_first_survey {
             proven_commits
         } else {
             BTreeSet::new()
         };
         Ok(Survey {
-            prepared,
-            committed,
+            prepared: prepared_transactions,
+            committed: committed_transactions,
             own_commits,
         })
     }

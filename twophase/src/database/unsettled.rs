@@ -11,6 +11,7 @@ pub struct Unsettled {
     /// The transaction ID.
     pub transaction: Transaction,
     /// Why the outcome is not confirmed.
+    #[doc(alias = "discrepancy")]
     pub why: Discrepancy,
 }
 
@@ -42,6 +43,7 @@ pub enum Discrepancy {
     /// The database has committed the transaction, but this participant's log does not know it.
     /// Either an operator committed it before the vote and all other participants aborted it, or
     /// the log is an older copy and it is committed everywhere.
+    #[doc(alias = "UnknownToLog")]
     Unknown,
     /// The transaction is prepared, and so old that this participant may have committed and
     /// forgotten it.
@@ -54,6 +56,7 @@ pub enum Discrepancy {
 impl Discrepancy {
     /// The protocol's decision, if it is known.
     #[must_use]
+    #[doc(alias = "decided_outcome")]
     pub const fn decided(self) -> Option<Outcome> {
         match self {
             Self::Missing | Self::Lost | Self::LostAndOlder | Self::Unproven => {

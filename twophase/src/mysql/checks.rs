@@ -38,19 +38,19 @@ pub(super) async fn check_server(session: &mut Session) -> Result<(), MysqlError
 fn check_settings(settings: &BTreeMap<String, String>) -> Result<(), MysqlError> {
     let setting = |name: &str| settings.get(name).map_or("", String::as_str);
     let version = setting("version");
-    if !is_new_enough(version) {
+    if !is_supported_version(version) {
         return Err(MysqlError::TooOld(version.into()));
     }
     if setting("wsrep_on") == "ON" {
         return Err(MysqlError::Galera);
     }
-    let unsafe_setting_error = |setting, value: &str, consequence, required| {
+    let unsafe_setting_error = |setting, value: &str, consequence, required_value| {
         let value = value.into();
         Err(MysqlError::Unsafe {
             setting,
             value,
             because: consequence,
-            wanted: required,
+            wanted: required_value,
         })
     };
     let flush_setting = "innodb_flush_log_at_trx_commit";
@@ -74,15 +74,15 @@ fn check_settings(settings: &BTreeMap<String, String>) -> Result<(), MysqlError>
     Ok(())
 }
 
-fn is_new_enough(version: &str) -> bool {
+fn is_supported_version(version: &str) -> bool {
     let is_digit = |c: char| c.is_ascii_digit();
-    let numbers = version.split(|c| !is_digit(c)).map(str::parse);
-    let numbers: Vec<u32> = numbers.map_while(Result::ok).take(3).collect();
+    let version_parts = version.split(|c| !is_digit(c)).map(str::parse);
+    let version_parts: Vec<u32> = version_parts.map_while(Result::ok).take(3).collect();
     let min_version: &[u32] = match version.contains("MariaDB") {
         true => &[10, 5],
         false => &[8, 0, 30],
     };
-    numbers.as_slice() >= min_version
+    version_parts.as_slice() >= min_version
 }
 
 /// Checks at startup that the role has the required privileges, and creates the marker table.
@@ -186,8 +186,8 @@ mod tests {
             ("read_only", "ON", "connect to the primary"),
         ] {
             let message = check_with_overrides(&[(name, value)]);
-            let names_setting = name == "version" || message.contains(name);
-            assert!(names_setting && message.contains(remedy), "{message}");
+            let mentions_setting = name == "version" || message.contains(name);
+            assert!(mentions_setting && message.contains(remedy), "{message}");
         }
     }
 
@@ -200,10 +200,16 @@ mod tests {
             "9.1.0",
             "8.0.36-28",
         ] {
-            assert!(is_new_enough(supported_version), "{supported_version}");
+            assert!(
+                is_supported_version(supported_version),
+                "{supported_version}"
+            );
         }
         for unsupported_version in ["10.4.99-MariaDB", "8.0.4", "5.7.44", "MariaDB", ""] {
-            assert!(!is_new_enough(unsupported_version), "{unsupported_version}");
+            assert!(
+                !is_supported_version(unsupported_version),
+                "{unsupported_version}"
+            );
         }
     }
 }

@@ -32,7 +32,7 @@ use std::{
 /// # Errors
 /// Fails for an unknown parameter or value, and for a file that cannot be used.
 pub fn parse(url: &str) -> Result<Opts, ConnectionStringError> {
-    let (mut mode, mut ca_path, mut certificate, mut key) = (None, None, None, None);
+    let (mut ssl_mode, mut ca_path, mut certificate_path, mut key_path) = (None, None, None, None);
     let (mut library_option, mut charset) = (None, None);
     let remaining_url = extract_url_parameters(url, |name, value| {
         if [
@@ -46,10 +46,10 @@ pub fn parse(url: &str) -> Result<Opts, ConnectionStringError> {
             library_option = Some(name.to_string());
         }
         match &*name.to_ascii_lowercase().replace(['-', '_'], "") {
-            "sslmode" => mode = Some(value.to_ascii_uppercase().replace('-', "_")),
+            "sslmode" => ssl_mode = Some(value.to_ascii_uppercase().replace('-', "_")),
             "sslca" => ca_path = Some(value),
-            "sslcert" => certificate = Some(value),
-            "sslkey" => key = Some(value),
+            "sslcert" => certificate_path = Some(value),
+            "sslkey" => key_path = Some(value),
             "charset" | "characterencoding" | "defaultcharacterset" => charset = Some(value),
             _ => return false,
         }
@@ -68,13 +68,13 @@ pub fn parse(url: &str) -> Result<Opts, ConnectionStringError> {
         )),
         _ => invalid_string_error(error.to_string()),
     })?;
-    let client_files = ClientFiles::new(certificate, key, "ssl-cert and ssl-key")?;
+    let client_files = ClientFiles::new(certificate_path, key_path, "ssl-cert and ssl-key")?;
     let implied_mode = match (&ca_path, &client_files) {
         (Some(_), _) => Some("VERIFY_CA"),
         (None, Some(_)) => Some("REQUIRED"),
         (None, None) => None,
     };
-    match (mode.as_deref().or(implied_mode), library_option) {
+    match (ssl_mode.as_deref().or(implied_mode), library_option) {
         (Some(_), Some(name)) => {
             return Err(invalid_string_error(format!(
                 "use either {name} or ssl-mode, not both"
@@ -89,8 +89,8 @@ pub fn parse(url: &str) -> Result<Opts, ConnectionStringError> {
             )));
         }
         (None | Some("DISABLED"), _) => {}
-        (Some(mode), None) => {
-            let tls = tls_options(mode, ca_path, client_files)?;
+        (Some(ssl_mode), None) => {
+            let tls = tls_options(ssl_mode, ca_path, client_files)?;
             opts = OptsBuilder::from_opts(opts).ssl_opts(tls).into();
         }
     }
@@ -143,7 +143,7 @@ pub(super) fn tls_remedy(error: &(dyn Error + 'static)) -> Option<String> {
     iter::successors(Some(error), |cause| (*cause).source()).find_map(|cause| {
         // `source` skips the error that an I/O error wraps.
         let tls_error = match cause.downcast_ref::<io::Error>() {
-            Some(wrapper) => wrapper.get_ref()?.downcast_ref()?,
+            Some(io_error) => io_error.get_ref()?.downcast_ref()?,
             None => cause.downcast_ref()?,
         };
         certificate_remedy(tls_error, "ssl-ca")
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn an_error_names_the_remedy_and_not_the_password() {
-        for (query, expected) in [
+        for (query, expected_remedy) in [
             ("ssl-mode=PREFERRED", "use DISABLED, REQUIRED"),
             ("ssl-mode=VERIFY_CA", "needs ssl-ca"),
             ("ssl-ca=%2Fmissing.pem", "/missing.pem"),
@@ -208,7 +208,7 @@ mod tests {
             ("ssl-mode=REQUIRED&socket=/run/a", "TLS needs TCP"),
         ] {
             let error = parse_with_query(query).expect_err(query).to_string();
-            assert!(error.contains(expected), "{query}: {error}");
+            assert!(error.contains(expected_remedy), "{query}: {error}");
             assert!(!error.contains("secret"), "{error}");
         }
     }

@@ -6,7 +6,9 @@ use super::{
     describe_error,
     session::{Backend, NO_ROW_LIMIT, Session, State, convert_rows, wait_timeout_seconds},
 };
-use crate::database::{Dialect, FinishResponse, HAS_ROW, Names, Preparation, claim_idle_timeout};
+use crate::database::{
+    Dialect, FinishResponse, HAS_ROW, Preparation, TransactionNames, claim_idle_timeout,
+};
 use bytes::Bytes;
 use consensus_core::contract::atomic_commit::Outcome;
 use mysql_async::DriverError;
@@ -66,7 +68,7 @@ const MARKER_MISSING_REASON: &str = "\
 #[derive(Debug)]
 pub(crate) struct MySql {
     settings: Settings,
-    holders: Mutex<BTreeMap<String, Session>>,
+    holding_sessions: Mutex<BTreeMap<String, Session>>,
     /// Holders that could not finish their transactions, and may still be open on the server.
     closing_holders: Mutex<BTreeMap<String, Backend>>,
     idle_sessions: Mutex<Vec<Session>>,
@@ -87,16 +89,16 @@ struct Primary {
     server: String,
     /// Connections opened before this time lead to a former primary. An administrator's role could
     /// still write there.
-    since: Instant,
+    primary_since: Instant,
 }
 
 impl MySql {
     /// Checks that the server can participate.
-    pub(super) async fn start(settings: Settings) -> Result<(Self, Names), MysqlError> {
+    pub(super) async fn start(settings: Settings) -> Result<(Self, TransactionNames), MysqlError> {
         settings.validate()?;
         let participant = format!("node{}", settings.participant);
-        let names = Names::new(settings.cluster, participant);
-        let server = match Session::connect(&settings).await {
+        let transaction_names = TransactionNames::new(settings.cluster, participant);
+        let server_identity = match Session::connect(&settings).await {
             Ok(mut session) => {
                 initialize_database(&mut session).await?;
                 if let Some(tables) = find_non_transactional_tables(&mut session).await? {
@@ -105,7 +107,7 @@ impl MySql {
                     // applied. New work is rejected.
                     if !prepared_names
                         .iter()
-                        .any(|name| names.parse_transaction(name).is_some())
+                        .any(|name| transaction_names.parse_transaction(name).is_some())
                     {
                         return Err(MysqlError::NotTransactional(tables));
                     }
@@ -118,27 +120,27 @@ impl MySql {
         };
         let dialect = Self {
             settings,
-            holders: Mutex::default(),
+            holding_sessions: Mutex::default(),
             closing_holders: Mutex::default(),
             idle_sessions: Mutex::default(),
             idle_cutoff: Mutex::new(Instant::now()),
-            is_initialized: AtomicBool::new(server.is_some()),
+            is_initialized: AtomicBool::new(server_identity.is_some()),
             primary: Mutex::new(Primary {
-                server: server.unwrap_or_default(),
-                since: Instant::now(),
+                server: server_identity.unwrap_or_default(),
+                primary_since: Instant::now(),
             }),
             non_transactional_tables: Mutex::default(),
             unmarked_commits: Mutex::default(),
         };
-        Ok((dialect, names))
+        Ok((dialect, transaction_names))
     }
 
     /// Keeps a connection that holds a prepared transaction if there is room, and closes it
     /// otherwise.
     fn keep_holder(&self, name: String, session: Session) {
-        let mut holders = lock(&self.holders);
-        if holders.len() < self.settings.connections {
-            holders.insert(name, session);
+        let mut holding_sessions = lock(&self.holding_sessions);
+        if holding_sessions.len() < self.settings.connections {
+            holding_sessions.insert(name, session);
         }
     }
 
@@ -229,7 +231,7 @@ impl MySql {
 
     /// Retires all existing connections, even busy ones, because their server has become read-only.
     fn retire_connections(&self) {
-        lock(&self.primary).since = Instant::now();
+        lock(&self.primary).primary_since = Instant::now();
     }
 
     /// Opens a new connection. If it leads to a different server, all earlier connections are
@@ -237,10 +239,10 @@ impl MySql {
     async fn open_session(&self) -> Result<Session, MysqlError> {
         let session = Session::connect(&self.settings).await?;
         let mut primary = lock(&self.primary);
-        if session.opened_at > primary.since && session.backend.server != primary.server {
+        if session.opened_at > primary.primary_since && session.backend.server != primary.server {
             *primary = Primary {
                 server: session.backend.server.clone(),
-                since: session.opened_at,
+                primary_since: session.opened_at,
             };
         }
         Ok(session)
@@ -253,7 +255,7 @@ impl MySql {
     }
 }
 
-/// Formats a name as a two-part XID, because XA statements take no parameters. [`Names`] has built
+/// Formats a name as a two-part XID, because XA statements take no parameters. [`TransactionNames`] has built
 /// or parsed the name, so it needs no escaping.
 fn format_xid(name: &str) -> String {
     let (global_id, branch_qualifier) = name.split_at(name.len().min(XID_PART_BYTES_MAX));
@@ -271,11 +273,11 @@ impl Dialect for MySql {
 
     fn describe_server(&self) -> String {
         let database = &self.settings.database;
-        let name = database.db_name().unwrap_or_default();
+        let database_name = database.db_name().unwrap_or_default();
         match database.socket() {
-            Some(socket) => format!("{name} at {socket}"),
+            Some(socket) => format!("{database_name} at {socket}"),
             None => format!(
-                "{name} at {}:{}",
+                "{database_name} at {}:{}",
                 database.ip_or_hostname(),
                 database.tcp_port()
             ),
@@ -306,7 +308,7 @@ impl Dialect for MySql {
     }
 
     fn is_closed(&self, session: &Session) -> bool {
-        session.is_closed() || session.opened_at < lock(&self.primary).since
+        session.is_closed() || session.opened_at < lock(&self.primary).primary_since
     }
 
     fn server_identity(&self, session: &Session) -> String {
@@ -470,13 +472,15 @@ impl Dialect for MySql {
         session: &mut Session,
     ) -> Result<Vec<(String, Duration)>, MysqlError> {
         self.reconnect_if_lost(session).await?;
-        let names = list_prepared(session).await?;
+        let prepared_names = list_prepared(session).await?;
         // Only participants' names have a marker row, and they need no escaping.
         let is_plain = |c: char| c.is_ascii_alphanumeric() || c == ':';
-        let plain_names = names.iter().filter(|name| name.chars().all(is_plain));
+        let plain_names = prepared_names
+            .iter()
+            .filter(|name| name.chars().all(is_plain));
         let quoted_names: Vec<_> = plain_names.map(|name| format!("'{name}'")).collect();
         if quoted_names.is_empty() {
-            return Ok(names
+            return Ok(prepared_names
                 .into_iter()
                 .map(|name| (name, Duration::ZERO))
                 .collect());
@@ -491,11 +495,12 @@ impl Dialect for MySql {
             quoted_names.join(", ")
         );
         let ages: Vec<(String, Option<i64>)> = session.query(&sql).await?;
-        let names_with_ages = names.into_iter().map(|name| {
+        let names_with_ages = prepared_names.into_iter().map(|name| {
             let age = ages.iter().find(|(marker_name, _)| *marker_name == name);
-            let seconds = age.and_then(|(_, seconds)| *seconds);
-            let seconds = seconds.map_or(0, |seconds| seconds.max(0).unsigned_abs());
-            (name, Duration::from_secs(seconds))
+            let age_seconds = age.and_then(|(_, age_seconds)| *age_seconds);
+            let age_seconds =
+                age_seconds.map_or(0, |age_seconds| age_seconds.max(0).unsigned_abs());
+            (name, Duration::from_secs(age_seconds))
         });
         Ok(names_with_ages.collect())
     }
@@ -512,7 +517,7 @@ impl Dialect for MySql {
             Outcome::Abort => "ROLLBACK",
         };
         let sql = format!("XA {verb} {}", format_xid(name));
-        let holder = lock(&self.holders).remove(name);
+        let holder = lock(&self.holding_sessions).remove(name);
         if let Some(mut holder) = holder {
             // After a switchover, the holder still leads to the old primary.
             if self.is_alive(&mut holder).await && holder.run(&sql).await.is_ok() {
@@ -587,9 +592,9 @@ impl Dialect for MySql {
     async fn insert_markers(
         &self,
         session: &mut Session,
-        names: &[String],
+        marker_names: &[String],
     ) -> Result<(), MysqlError> {
-        for name in names {
+        for name in marker_names {
             let sql = "INSERT INTO atomic_commit_outcome (name) VALUES (?) \
                        ON DUPLICATE KEY UPDATE name = name";
             session.execute(sql, name).await?;
@@ -600,11 +605,11 @@ impl Dialect for MySql {
     async fn delete_markers(
         &self,
         session: &mut Session,
-        names: &[String],
+        marker_names: &[String],
     ) -> Result<(), MysqlError> {
         // With `sql_mode = ORACLE`, BEGIN would open a block instead.
         session.run("START TRANSACTION").await?;
-        for name in names {
+        for name in marker_names {
             // Delete one row at a time. A list of names can cause a full table scan, which waits
             // for the rows of all prepared transactions.
             let sql = "DELETE FROM atomic_commit_outcome WHERE name = ?";

@@ -87,6 +87,7 @@ pub struct Settings {
     /// The size of each of two connection pools: one for work, and one for commits and rollbacks.
     /// With separate pools, a decision never queues behind work that waits for its locks. Up to as
     /// many further connections hold prepared transactions. At least 1. Default: 8.
+    #[doc(alias = "connections_per_pool")]
     pub connections: usize,
     /// How long work waits for a lock before it fails, rounded up to whole seconds. Only this
     /// timeout breaks a deadlock that spans databases. Default: 1 s.
@@ -97,6 +98,7 @@ pub struct Settings {
     pub statement_timeout: Duration,
     /// The interval at which the participant reconciles the database's prepared transactions with
     /// its own state. Default: 5 s.
+    #[doc(alias = "sweep_interval")]
     pub sweep: Duration,
     /// The isolation level of the work. Default: [`Isolation::Serializable`].
     pub isolation: Isolation,
@@ -216,6 +218,7 @@ pub enum MysqlError {
     Database(#[from] mysql_async::Error),
     /// The database did not respond within twice the statement timeout.
     #[error("the database does not respond")]
+    #[doc(alias = "ResponseTimeout")]
     Silent,
     /// The connection names no database.
     #[error(
@@ -233,8 +236,10 @@ pub enum MysqlError {
         /// The current value.
         value: String,
         /// The possible consequence.
+        #[doc(alias = "consequence")]
         because: &'static str,
         /// The required value.
+        #[doc(alias = "required_value")]
         wanted: &'static str,
     },
     /// The server belongs to a Galera cluster, which does not replicate XA transactions.
@@ -258,6 +263,7 @@ pub enum MysqlError {
         "the role may not list prepared transactions ({0}): \
          GRANT XA_RECOVER_ADMIN ON *.* TO the role that the URL names"
     )]
+    #[doc(alias = "MissingXaRecoverPrivilege")]
     MayNotRecover(String),
     /// The table that proves outcomes is unusable, or is missing and cannot be created.
     #[error(
@@ -267,6 +273,7 @@ pub enum MysqlError {
         /// The server's error message.
         why: String,
         /// The statement that creates the table.
+        #[doc(alias = "create_table_sql")]
         make: &'static str,
     },
     /// The database has tables whose changes cannot be rolled back.
@@ -281,12 +288,14 @@ pub enum MysqlError {
         "the server does not say how many rows the work has written (SHOW SESSION STATUS has no \
          Handler_write, Handler_update or Handler_delete): connect to the server itself"
     )]
+    #[doc(alias = "RowCountersMissing")]
     Uncounted,
     /// The server's response leaves open whether it has prepared the transaction.
     #[error("the server does not know whether the transaction is prepared: {0}")]
     Undecided(String),
     /// The named field of [`Settings`] is below one millisecond.
     #[error("the setting {0} must be at least a millisecond")]
+    #[doc(alias = "SettingTooShort")]
     TooShort(&'static str),
 }
 
@@ -304,12 +313,15 @@ mod tests {
             change(&mut settings);
             settings.validate().map_err(|error| error.to_string())
         };
-        let too_short =
+        let too_short_error =
             |name: &str| Err(format!("the setting {name} must be at least a millisecond"));
         let sweep_result = validate_with(|settings| settings.sweep = Duration::ZERO);
-        assert_eq!(sweep_result, too_short("sweep"));
+        assert_eq!(sweep_result, too_short_error("sweep"));
         let statement_timeout_result =
             validate_with(|settings| settings.statement_timeout = Duration::ZERO);
-        assert_eq!(statement_timeout_result, too_short("statement_timeout"));
+        assert_eq!(
+            statement_timeout_result,
+            too_short_error("statement_timeout")
+        );
     }
 }

@@ -28,18 +28,18 @@ impl Mysql {
     ///
     /// # Panics
     /// Panics if called outside a tokio runtime.
-    pub async fn start<W: Perform>(settings: Settings, work: W) -> Result<Self, MysqlError> {
-        Self::start_boxed(settings, Arc::new(work)).await
+    pub async fn start<W: Perform>(settings: Settings, executor: W) -> Result<Self, MysqlError> {
+        Self::start_boxed(settings, Arc::new(executor)).await
     }
 
     fn start_boxed(
         settings: Settings,
-        work: Arc<dyn Work<MySql>>,
+        executor: Arc<dyn Work<MySql>>,
     ) -> BoxFuture<'static, Result<Self, MysqlError>> {
         Box::pin(async move {
             let limits = settings.limits();
-            let (dialect, names) = MySql::start(settings).await?;
-            let participation = Participation::start(dialect, names, limits, work);
+            let (dialect, transaction_names) = MySql::start(settings).await?;
+            let participation = Participation::start(dialect, transaction_names, limits, executor);
             Ok(Self(participation.await?))
         })
     }

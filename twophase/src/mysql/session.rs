@@ -36,9 +36,9 @@ pub(crate) struct Session {
     /// Whether the server has the setting `innodb_snapshot_isolation`.
     pub(super) has_snapshot_isolation: bool,
     isolation: Isolation,
-    timeout: Duration,
+    response_timeout: Duration,
     /// When the server last responded.
-    last_response: Instant,
+    last_response_at: Instant,
     /// The connection's count of written rows when the work began.
     pub(super) rows_written_at_begin: u64,
     pub(super) state: State,
@@ -84,8 +84,8 @@ impl Session {
             has_snapshot_isolation: false,
             isolation: settings.isolation,
             connection: Some(connection),
-            timeout,
-            last_response: Instant::now(),
+            response_timeout: timeout,
+            last_response_at: Instant::now(),
             rows_written_at_begin: 0,
             state: State::Clean,
         };
@@ -138,10 +138,10 @@ impl Session {
     /// [`MysqlError::Silent`] on a timeout, and [`MysqlError::ReadOnly`] if the server is no longer
     /// the primary.
     pub(super) async fn is_alive(&mut self, idle_cutoff: Instant) -> Result<bool, MysqlError> {
-        if self.is_closed() || self.last_response.elapsed() < IDLE_CHECK_THRESHOLD {
+        if self.is_closed() || self.last_response_at.elapsed() < IDLE_CHECK_THRESHOLD {
             return Ok(!self.is_closed());
         }
-        if self.last_response < idle_cutoff {
+        if self.last_response_at < idle_cutoff {
             return Ok(false);
         }
         match self.query::<String>("SELECT @@global.read_only").await {
@@ -158,16 +158,16 @@ impl Session {
         T: FromRow + Send + 'static,
     {
         // After a timeout the connection counts as closed.
-        let timeout = self.timeout;
+        let timeout = self.response_timeout;
         let response = tokio::time::timeout(timeout, self.connection()?.query(sql));
         let response = response.await.map_err(|_| MysqlError::Silent)??;
-        self.last_response = Instant::now();
+        self.last_response_at = Instant::now();
         convert_rows(response)
     }
 
     /// Executes a statement whose only parameter is `name`, and returns its rows.
     pub(super) async fn execute(&mut self, sql: &str, name: &str) -> Result<Vec<Row>, MysqlError> {
-        let (timeout, connection) = (self.timeout, self.connection()?);
+        let (timeout, connection) = (self.response_timeout, self.connection()?);
         let execute_future = async {
             let statement = connection.prep(sql).await?;
             let rows = connection.exec(&statement, (name,)).await;
@@ -179,16 +179,16 @@ impl Session {
         };
         let rows = tokio::time::timeout(timeout, execute_future);
         let rows = rows.await.map_err(|_| MysqlError::Silent)??;
-        self.last_response = Instant::now();
+        self.last_response_at = Instant::now();
         Ok(rows)
     }
 
     /// Executes a statement that returns no rows.
     pub(super) async fn run(&mut self, sql: &str) -> Result<(), MysqlError> {
-        let timeout = self.timeout;
+        let timeout = self.response_timeout;
         let response = tokio::time::timeout(timeout, self.connection()?.query_drop(sql));
         response.await.map_err(|_| MysqlError::Silent)??;
-        self.last_response = Instant::now();
+        self.last_response_at = Instant::now();
         Ok(())
     }
 
@@ -223,7 +223,7 @@ impl Session {
     /// Resets the connection to its initial state, and returns whether that succeeded. The work may
     /// have changed settings, taken named locks, prepared statements or created temporary tables.
     pub(super) async fn reset(&mut self) -> bool {
-        let timeout = self.timeout;
+        let timeout = self.response_timeout;
         let Ok(connection) = self.connection() else {
             return false;
         };
@@ -231,9 +231,9 @@ impl Session {
         if connection.opts().after_connect().is_some() {
             return false;
         }
-        let reset = tokio::time::timeout(timeout, connection.reset());
-        let is_reset = matches!(reset.await, Ok(Ok(true)));
-        self.last_response = Instant::now();
+        let reset_future = tokio::time::timeout(timeout, connection.reset());
+        let is_reset = matches!(reset_future.await, Ok(Ok(true)));
+        self.last_response_at = Instant::now();
         self.state = State::Clean;
         is_reset && self.disable_snapshot_isolation().await.is_ok()
     }
@@ -264,8 +264,8 @@ fn setup_statements(settings: &Settings) -> Vec<String> {
     // them.
     statements.extend_from_slice(database.init());
     // A reset does not restore the URL's database either.
-    if let Some(name) = database.db_name() {
-        statements.push(format!("USE `{}`", name.replace('`', "``")));
+    if let Some(database_name) = database.db_name() {
+        statements.push(format!("USE `{}`", database_name.replace('`', "``")));
     }
     statements
 }
@@ -278,12 +278,12 @@ fn session_settings_sql(settings: &Settings) -> String {
             .as_secs()
             .saturating_add(u64::from(limit.subsec_nanos() > 0))
     };
-    let lock_seconds = ceil_seconds(settings.lock_timeout).max(1);
+    let lock_timeout_seconds = ceil_seconds(settings.lock_timeout).max(1);
     let statement_timeout = settings.statement_timeout;
     // A connection that has prepared a transaction keeps all others from finishing it until the
     // server sees it close. If the client's machine fails, only this timeout closes it promptly. No
     // work is idle for longer.
-    let idle_seconds = wait_timeout_seconds(settings.response_timeout());
+    let idle_timeout_seconds = wait_timeout_seconds(settings.response_timeout());
     let isolation = match settings.isolation {
         Isolation::Serializable => "SERIALIZABLE",
         Isolation::RepeatableRead => "REPEATABLE-READ",
@@ -294,8 +294,8 @@ fn session_settings_sql(settings: &Settings) -> String {
     // timeouts for idle transactions would take precedence over `wait_timeout`.
     format!(
         "SET SESSION autocommit = 1, SESSION completion_type = 'NO_CHAIN', \
-         SESSION innodb_lock_wait_timeout = {lock_seconds}, \
-         SESSION lock_wait_timeout = {lock_seconds}, SESSION wait_timeout = {idle_seconds} \
+         SESSION innodb_lock_wait_timeout = {lock_timeout_seconds}, \
+         SESSION lock_wait_timeout = {lock_timeout_seconds}, SESSION wait_timeout = {idle_timeout_seconds} \
          /*M! , SESSION tx_isolation = '{isolation}', SESSION max_statement_time = {}, \
          SESSION idle_transaction_timeout = 0, SESSION idle_write_transaction_timeout = 0, \
          SESSION idle_readonly_transaction_timeout = 0 */ \

@@ -48,17 +48,20 @@ use tokio_postgres::{Config, config::SslMode};
 /// # Errors
 /// Fails for an unknown parameter or value, and for a file that cannot be used.
 pub fn parse(connection_string: &str) -> Result<(Config, Tls), ConnectionStringError> {
-    let (mut mode, mut root_cert, mut certificate, mut key) = (None, None, None, None);
-    let mut parameters = Vec::new();
+    let (mut ssl_mode, mut root_cert_path, mut certificate_path, mut key_path) =
+        (None, None, None, None);
+    let mut libpq_parameters = Vec::new();
     let consume_parameter = |name: &str, value: String| {
         match name {
-            "sslmode" => mode = Some(value),
+            "sslmode" => ssl_mode = Some(value),
             // The JDBC spelling, which libpq also accepts.
-            "ssl" if value == "true" => mode = Some("require".into()),
-            "sslrootcert" => root_cert = Some(value),
-            "sslcert" => certificate = Some(value),
-            "sslkey" => key = Some(value),
-            _ if libpq::PARAMETER_NAMES.contains(&name) => parameters.push((name.into(), value)),
+            "ssl" if value == "true" => ssl_mode = Some("require".into()),
+            "sslrootcert" => root_cert_path = Some(value),
+            "sslcert" => certificate_path = Some(value),
+            "sslkey" => key_path = Some(value),
+            _ if libpq::PARAMETER_NAMES.contains(&name) => {
+                libpq_parameters.push((name.into(), value))
+            }
             _ => return false,
         }
         true
@@ -74,41 +77,41 @@ pub fn parse(connection_string: &str) -> Result<(Config, Tls), ConnectionStringE
             "{reason}: use only the parameters and values in docs/reference/postgresql.md"
         ))
     })?;
-    let mut config = libpq::apply(&parsed_config, &parameters)?;
+    let mut config = libpq::apply(&parsed_config, &libpq_parameters)?;
 
-    let uses_system_roots = root_cert.as_deref() == Some("system");
+    let uses_system_roots = root_cert_path.as_deref() == Some("system");
     let default_mode = if uses_system_roots {
         "verify-full"
     } else {
         "prefer"
     };
-    let mode = mode.as_deref().unwrap_or(default_mode);
-    config.ssl_mode(match mode {
+    let ssl_mode = ssl_mode.as_deref().unwrap_or(default_mode);
+    config.ssl_mode(match ssl_mode {
         "disable" => SslMode::Disable,
         "allow" | "prefer" => SslMode::Prefer,
         "require" | "verify-ca" | "verify-full" => SslMode::Require,
         _ => {
             return Err(invalid_string_error(format!(
-                "sslmode={mode}: use disable, allow, prefer, require, verify-ca or verify-full"
+                "sslmode={ssl_mode}: use disable, allow, prefer, require, verify-ca or verify-full"
             )));
         }
     });
-    let verifies_name = mode == "verify-full";
-    let roots = match root_cert {
+    let verifies_host_name = ssl_mode == "verify-full";
+    let roots = match root_cert_path {
         // Anyone can get a certificate from a public CA, so only the name identifies the server.
-        Some(_) if uses_system_roots && !verifies_name => {
+        Some(_) if uses_system_roots && !verifies_host_name => {
             return Err(invalid_string_error(
                 "sslrootcert=system needs sslmode=verify-full",
             ));
         }
-        None if mode == "verify-ca" => {
+        None if ssl_mode == "verify-ca" => {
             return Err(invalid_string_error(
                 "sslmode=verify-ca needs sslrootcert=FILE",
             ));
         }
-        _ if mode == "disable" => return Ok((config, Tls::new(None, false, None)?)),
+        _ if ssl_mode == "disable" => return Ok((config, Tls::new(None, false, None)?)),
         Some(path) if !uses_system_roots => Some(Roots::File(path.into())),
-        _ if verifies_name => Some(Roots::system()?),
+        _ if verifies_host_name => Some(Roots::system()?),
         _ => None,
     };
     // The client library starts no handshake without a host name.
@@ -117,8 +120,8 @@ pub fn parse(connection_string: &str) -> Result<(Config, Tls), ConnectionStringE
             config.host(address.to_string());
         }
     }
-    let client_files = ClientFiles::new(certificate, key, "sslcert and sslkey")?;
-    Ok((config, Tls::new(roots, verifies_name, client_files)?))
+    let client_files = ClientFiles::new(certificate_path, key_path, "sslcert and sslkey")?;
+    Ok((config, Tls::new(roots, verifies_host_name, client_files)?))
 }
 
 /// Like [`extract_url_parameters`], for `key=value` pairs. A value may be in single quotes, and a backslash
@@ -171,7 +174,7 @@ mod tests {
 
     #[test]
     fn other_parameters_reach_the_client_library_unchanged() {
-        for (input, expected) in [
+        for (input, equivalent_string) in [
             (
                 r"host=a password='x sslmode=disable \' y' sslmode = 'require' user=b\ c",
                 r"host=a password='x sslmode=disable \' y' user='b c' sslmode=require",
@@ -187,13 +190,17 @@ mod tests {
             ("sslmode=disable sslrootcert=/missing", "sslmode=disable"),
         ] {
             let (config, _) = parse(input).expect(input);
-            assert_eq!(config, expected.parse().expect(expected), "{input}");
+            assert_eq!(
+                config,
+                equivalent_string.parse().expect(equivalent_string),
+                "{input}"
+            );
         }
     }
 
     #[test]
     fn parameters_mean_what_they_mean_to_libpq() {
-        for (input, expected) in [
+        for (input, equivalent_string) in [
             ("postgres://a/d?port=6", "host=a port=6 dbname=d"),
             ("postgres://a:1,b:2?port=6", "host=a,b port=6"),
             ("postgres://a:1?host=/run/b", "host=/run/b port=1"),
@@ -214,13 +221,17 @@ mod tests {
             ),
         ] {
             let (config, _) = parse(input).expect(input);
-            assert_eq!(config, expected.parse().expect(expected), "{input}");
+            assert_eq!(
+                config,
+                equivalent_string.parse().expect(equivalent_string),
+                "{input}"
+            );
         }
     }
 
     #[test]
     fn an_error_names_the_remedy_and_not_the_password() {
-        for (input, expected) in [
+        for (input, expected_remedy) in [
             ("sslmode=verify_full", "verify-ca or verify-full"),
             ("sslmode=verify-ca", "needs sslrootcert"),
             (
@@ -245,7 +256,7 @@ mod tests {
             ("pg://u:secret@a/d?sslmode=require", "postgresql:// URL"),
         ] {
             let error = parse(input).expect_err(input).to_string();
-            assert!(error.contains(expected), "{input}: {error}");
+            assert!(error.contains(expected_remedy), "{input}: {error}");
             assert!(!error.contains("secret"), "{error}");
         }
     }

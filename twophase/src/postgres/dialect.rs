@@ -14,7 +14,9 @@ use super::{
         required_column, session_settings_sql, text_parameter, timeout_millis,
     },
 };
-use crate::database::{Dialect, FinishResponse, HAS_ROW, Names, Preparation, claim_idle_timeout};
+use crate::database::{
+    Dialect, FinishResponse, HAS_ROW, Preparation, TransactionNames, claim_idle_timeout,
+};
 use bytes::Bytes;
 use consensus_core::{NodeId, contract::atomic_commit::Outcome};
 use std::{
@@ -80,7 +82,7 @@ impl PostgreSql {
         node: Option<NodeId>,
         settings: Settings,
         connector: Connector,
-    ) -> Result<(Self, Names), PostgresError> {
+    ) -> Result<(Self, TransactionNames), PostgresError> {
         settings.validate()?;
         let session = connector.connect(Instance::default()).await?;
         let rows = session
@@ -103,14 +105,14 @@ impl PostgreSql {
         if column(4) != Some("on") {
             return Err(PostgresError::FsyncOff);
         }
-        let names = match node {
-            Some(node) => Names::new(settings.cluster, format!("node{}", node.0)),
+        let transaction_names = match node {
+            Some(node) => TransactionNames::new(settings.cluster, format!("node{}", node.0)),
             None => {
                 let database_oid: String = required_column(rows.first(), 3, "pg_database.oid")?;
-                Names::for_sole_participant(settings.cluster, &database_oid)
+                TransactionNames::for_sole_participant(settings.cluster, &database_oid)
             }
         };
-        let orphans = node.map(|_| Orphans::new(names.sole_participant_prefix()));
+        let orphans = node.map(|_| Orphans::new(transaction_names.sole_participant_prefix()));
         if let Some(orphans) = &orphans {
             orphans.check_at_startup(&session).await?;
         }
@@ -126,7 +128,7 @@ impl PostgreSql {
             former_node: OnceLock::new(),
             void_proofs: Mutex::default(),
         };
-        Ok((dialect, names))
+        Ok((dialect, transaction_names))
     }
 
     fn void_proofs(&self) -> MutexGuard<'_, BTreeSet<Bytes>> {
@@ -210,13 +212,17 @@ impl Dialect for PostgreSql {
                 Host::Unix(path) => path.display().to_string(),
             })
             .collect();
-        let name = database.get_dbname().or(database.get_user());
-        format!("{} at {}", name.unwrap_or("postgres"), hosts.join(","))
+        let database_name = database.get_dbname().or(database.get_user());
+        format!(
+            "{} at {}",
+            database_name.unwrap_or("postgres"),
+            hosts.join(",")
+        )
     }
 
     async fn connect(&self) -> Result<Session, PostgresError> {
-        let primary = self.primary().instance.clone();
-        let mut session = self.connector.connect(primary).await?;
+        let primary_instance = self.primary().instance.clone();
+        let mut session = self.connector.connect(primary_instance).await?;
         // A server in recovery lists no prepared transactions, even if it will have some after
         // promotion.
         if session.is_in_recovery {
@@ -231,7 +237,9 @@ impl Dialect for PostgreSql {
             match orphans.ensure_none(&session).await {
                 // Transactions prepared under this participant's current names can still be
                 // finished.
-                Err(PostgresError::PreparedByStart(count)) => session.orphan_count = count,
+                Err(PostgresError::PreparedByStart(orphan_count)) => {
+                    session.orphan_count = orphan_count
+                }
                 result => result?,
             }
         }
@@ -291,10 +299,10 @@ impl Dialect for PostgreSql {
                 let name = quote_literal(name);
                 // Set an idle timeout, because a pooler keeps the connection open when this
                 // participant's machine fails. The setting exists only from version 14.
-                let idle_ms = timeout_millis(claim_idle_timeout(&self.settings.limits()));
+                let idle_timeout_ms = timeout_millis(claim_idle_timeout(&self.settings.limits()));
                 let claim_sql = format!(
                     "SET application_name = {name}; \
-                     SELECT set_config(name, '{idle_ms}', false) FROM pg_settings \
+                     SELECT set_config(name, '{idle_timeout_ms}', false) FROM pg_settings \
                      WHERE name = 'idle_session_timeout'; COMMIT"
                 );
                 session.query(&claim_sql).await?;
@@ -373,7 +381,7 @@ impl Dialect for PostgreSql {
             session.query("ROLLBACK").await?;
             return Ok(Preparation::Refused(PostgresError::FsyncOff.to_string()));
         }
-        let proof = match self.marker_table(session) {
+        let proof_rows = match self.marker_table(session) {
             Ok(Some(table_name)) => {
                 let insert_sql = format!("INSERT INTO {table_name} VALUES ($1)");
                 session.execute(&insert_sql, &[text_parameter(&name)]).await
@@ -384,8 +392,8 @@ impl Dialect for PostgreSql {
                 return Ok(Preparation::Refused(error.to_string()));
             }
         };
-        let proof = match proof {
-            Ok(proof) => proof,
+        let proof_rows = match proof_rows {
+            Ok(proof_rows) => proof_rows,
             Err(error) => {
                 let Some(reason) = explain_marker_error(&error) else {
                     return Err(error);
@@ -394,7 +402,7 @@ impl Dialect for PostgreSql {
                 return Ok(Preparation::Refused(reason));
             }
         };
-        let redo = match proof.first() {
+        let redo = match proof_rows.first() {
             Some(xid_proof) => Bytes::copy_from_slice(xid_proof.as_bytes()),
             None => [HAS_ROW, b" ", session.markers.oid().as_bytes()]
                 .concat()
@@ -451,8 +459,8 @@ impl Dialect for PostgreSql {
                    FROM pg_prepared_xacts WHERE database = current_database()";
         let rows = session.query(sql).await?;
         let names_with_ages = rows.iter().map(|row| {
-            let seconds = required_column(Some(row), 1, "pg_prepared_xacts.prepared")?;
-            let age = Duration::try_from_secs_f64(seconds).unwrap_or_default();
+            let age_seconds = required_column(Some(row), 1, "pg_prepared_xacts.prepared")?;
+            let age = Duration::try_from_secs_f64(age_seconds).unwrap_or_default();
             Ok((required_column(Some(row), 0, "pg_prepared_xacts.gid")?, age))
         });
         names_with_ages.collect()
@@ -565,14 +573,14 @@ impl Dialect for PostgreSql {
         };
         let list_sql = format!("{READ_COMMITTED}; SELECT name FROM {table_name}");
         let rows = session.query(&list_sql).await?;
-        let names = rows.iter().filter_map(|row| row.get(0).map(String::from));
-        Ok(Some(names.collect()))
+        let marker_names = rows.iter().filter_map(|row| row.get(0).map(String::from));
+        Ok(Some(marker_names.collect()))
     }
 
     async fn insert_markers(
         &self,
         session: &mut Session,
-        names: &[String],
+        marker_names: &[String],
     ) -> Result<(), PostgresError> {
         if let Some(table_name) = self.marker_table(session)? {
             let insert_sql =
@@ -581,7 +589,7 @@ impl Dialect for PostgreSql {
                 .execute_in_transaction(
                     &[READ_COMMITTED, COMMIT_LOCALLY],
                     &insert_sql,
-                    &[(&names, Type::TEXT_ARRAY)],
+                    &[(&marker_names, Type::TEXT_ARRAY)],
                 )
                 .await?;
         }
@@ -591,7 +599,7 @@ impl Dialect for PostgreSql {
     async fn delete_markers(
         &self,
         session: &mut Session,
-        names: &[String],
+        marker_names: &[String],
     ) -> Result<(), PostgresError> {
         if let Some(table_name) = self.marker_table(session)? {
             let delete_sql = format!("DELETE FROM {table_name} WHERE name IN (SELECT unnest($1))");
@@ -599,7 +607,7 @@ impl Dialect for PostgreSql {
                 .execute_in_transaction(
                     &[READ_COMMITTED, COMMIT_LOCALLY],
                     &delete_sql,
-                    &[(&names, Type::TEXT_ARRAY)],
+                    &[(&marker_names, Type::TEXT_ARRAY)],
                 )
                 .await?;
         }

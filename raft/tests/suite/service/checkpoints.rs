@@ -4,10 +4,10 @@ use super::*;
 use consensus_core::contract::replicated_log::Manifest;
 use std::{iter, time::Duration};
 
-/// Is durable up to `lag` commands before the last one.
+/// Is durable up to `lag_commands` commands before the last one.
 struct LaggingMachine {
     applied: Index,
-    lag: u64,
+    lag_commands: u64,
 }
 
 impl StateMachine for LaggingMachine {
@@ -21,7 +21,7 @@ impl StateMachine for LaggingMachine {
     }
 
     fn make_durable(&mut self) -> Option<Index> {
-        Some(Index(self.applied.0.saturating_sub(self.lag)))
+        Some(Index(self.applied.0.saturating_sub(self.lag_commands)))
     }
 
     type Snapshot = iter::Empty<Bytes>;
@@ -37,14 +37,21 @@ impl StateMachine for LaggingMachine {
 
 impl Node<LaggingMachine> {
     /// Has opened a session at index 1. Every command fills the snapshot interval.
-    fn with_lag(lag: u64) -> Self {
+    fn with_lag(lag_commands: u64) -> Self {
         let limits = Limits {
             snapshot_bytes: 100,
             snapshot_growth_percent: 100,
             ..Limits::default()
         };
         let applied = Index::ZERO;
-        let mut node = Self::with_machine(1, LaggingMachine { applied, lag }, limits);
+        let mut node = Self::with_machine(
+            1,
+            LaggingMachine {
+                applied,
+                lag_commands,
+            },
+            limits,
+        );
         node.call(0, Bytes::new());
         let commands = node.take_proposed();
         node.commit(commands);
@@ -134,8 +141,15 @@ fn a_restarted_node_serves_a_follower_while_its_state_is_ahead_of_the_commit_ind
     else {
         panic!("a checkpoint is due");
     };
-    let (applied, lag) = (Index(9), 0);
-    let mut node = Node::with_machine(1, LaggingMachine { applied, lag }, Limits::default());
+    let (applied, lag_commands) = (Index(9), 0);
+    let mut node = Node::with_machine(
+        1,
+        LaggingMachine {
+            applied,
+            lag_commands,
+        },
+        Limits::default(),
+    );
     let checkpoint = manifest.clone();
     node.report(SnapshotReport::Opened { manifest, chunks });
     let full_snapshot = node

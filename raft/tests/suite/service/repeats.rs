@@ -34,10 +34,10 @@ impl Node {
         else {
             panic!("a write is proposed")
         };
-        let (first, epoch) = (Index(index), Epoch::of_term(term));
+        let (first_index, epoch) = (Index(index), Epoch::of_term(term));
         self.deliver(Event::Appended {
             token,
-            first,
+            first: first_index,
             epoch,
         });
         Some(commands)

@@ -36,10 +36,10 @@ fn a_tick_from_a_future_epoch_never_enters_the_log() {
         });
         let (epoch, mut body) = (Epoch::of_term(term), Vec::new());
         Tick { epoch, led: 0 }.put(&mut body);
-        let call = node.call(1, body.into());
+        let call_id = node.call(1, body.into());
         let is_proposed = matches!(node.outbox.requests.last(), Some(Request::Propose { .. }));
         assert_eq!(is_proposed, is_admitted, "term {term}");
-        let rejection = (call, Answer::Refused(Refusal::Malformed));
+        let rejection = (call_id, Answer::Refused(Refusal::Malformed));
         assert_eq!(node.outbox.answers.contains(&rejection), !is_admitted);
     }
 }

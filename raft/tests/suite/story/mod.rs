@@ -18,16 +18,16 @@ pub(crate) fn election_timeout_steps(node: char) -> String {
     format!("tick Quiet at {node}\ntick Election at {node}\n")
 }
 
-/// The kinds of the messages sent, and the number of forced writes, while `line` was played.
-pub(crate) fn cost_of(transcript: &Transcript, line: &str) -> (Vec<&'static str>, usize) {
-    let (mut is_in_step, mut sent_kinds, mut forced_writes) = (false, Vec::new(), 0);
+/// The kinds of the messages sent, and the number of forced writes, while `step_line` was played.
+pub(crate) fn cost_of(transcript: &Transcript, step_line: &str) -> (Vec<&'static str>, usize) {
+    let (mut is_in_step, mut sent_kinds, mut forced_write_count) = (false, Vec::new(), 0);
     for event in &transcript.happenings {
         match &event.what {
-            What::Note(text) => is_in_step = text == line,
+            What::Note(text) => is_in_step = text == step_line,
             What::Sent { kind, .. } if is_in_step => sent_kinds.push(*kind),
-            What::Wrote { forced: true, .. } if is_in_step => forced_writes += 1,
+            What::Wrote { forced: true, .. } if is_in_step => forced_write_count += 1,
             _ => {}
         }
     }
-    (sent_kinds, forced_writes)
+    (sent_kinds, forced_write_count)
 }
