@@ -3,7 +3,7 @@
 use crate::{
     Record, TwoPhase,
     coordinator::{Phase, transaction_lower_bound},
-    participant_state::{Part, Participant, State},
+    participant_state::{Participant, ParticipantTransaction, State},
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -83,7 +83,7 @@ impl TwoPhase {
 
     /// Like [`Self::forget_before`], for one transaction that has just finished.
     pub(crate) fn forget_if_obsolete(&mut self, transaction: Transaction) {
-        let is_finished = |participation: &Part| participation.is_finished();
+        let is_finished = |participation: &ParticipantTransaction| participation.is_finished();
         if self.is_forgotten_by_coordinator(transaction)
             && self
                 .participant
@@ -162,7 +162,7 @@ impl Participant {
     }
 }
 
-impl Part {
+impl ParticipantTransaction {
     const fn is_finished(&self) -> bool {
         match self.state {
             State::VotedNo { .. } | State::ReadOnly => true,

@@ -7,7 +7,7 @@ use crate::{
     garbage::OldestRecord,
     message::RESTARTED_REASON,
     participant::next_commit_order,
-    participant_state::{Part, State},
+    participant_state::{ParticipantTransaction, State},
     record::resource_redo,
 };
 use alloc::vec::Vec;
@@ -80,7 +80,7 @@ impl TwoPhase {
         coordinator_boot: Boot,
         effects: &mut Effects<Self>,
     ) {
-        let is_working = |participation: &Part| {
+        let is_working = |participation: &ParticipantTransaction| {
             matches!(participation.state, State::Working { one_phase: true })
         };
         let older_id_range = transaction_lower_bound(coordinator, Boot(0))

@@ -4,7 +4,7 @@ use crate::{
     Ballot, Message, Presumption, Record, Timer, TwoPhase,
     garbage::OldestRecord,
     message::BUSY_REASON,
-    participant_state::{InDoubtState, Part, Participant, RedoEntry, State},
+    participant_state::{InDoubtState, Participant, ParticipantTransaction, RedoEntry, State},
     record::{is_read_only, read_only_redo, resource_redo},
 };
 use alloc::vec::Vec;
@@ -79,7 +79,7 @@ impl TwoPhase {
         state: State,
         effects: &mut Effects<Self>,
     ) {
-        let participation = Part {
+        let participation = ParticipantTransaction {
             presumption,
             participants,
             state,
@@ -274,7 +274,7 @@ impl TwoPhase {
         // An earlier incarnation may have prepared the transaction. Its records may have been
         // released since, and the resource may hold a heuristic commit.
         let must_ask_resource = presumption.acknowledges(Outcome::Abort) && self.boot > Boot(1);
-        let participation = Part {
+        let participation = ParticipantTransaction {
             presumption,
             participants: Vec::new(),
             state: State::Aborted {
@@ -463,7 +463,7 @@ impl TwoPhase {
     }
 }
 
-impl Part {
+impl ParticipantTransaction {
     /// The vote to repeat for a duplicate `Prepare`, or `None` if there is none yet.
     fn vote_to_repeat(&self) -> Option<Ballot> {
         match &self.state {

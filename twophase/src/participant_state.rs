@@ -17,7 +17,7 @@ use core::ops::Deref;
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Participant {
     /// Every transaction in which this node participates, until its coordinator has forgotten it.
-    pub(crate) parts: SequenceMap<Transaction, Part>,
+    pub(crate) parts: SequenceMap<Transaction, ParticipantTransaction>,
     /// The in-doubt subset of `parts`. Routine work scans only this set, so its cost does not
     /// depend on the number of retained outcomes.
     pub(crate) in_doubt: SequenceSet<Transaction>,
@@ -26,7 +26,7 @@ pub(crate) struct Participant {
     pub(crate) retried_coordinators: IgnoredInEq<BTreeSet<NodeId>>,
     /// Commits that no checkpoint covers, keyed by commit order.
     pub(crate) redo: RedoLog,
-    /// The key in `redo` of each heuristic commit. The transaction's `Part` also has it, but may be
+    /// The key in `redo` of each heuristic commit. The transaction's `ParticipantTransaction` also has it, but may be
     /// overwritten with the actual outcome and discarded before the resource is done.
     pub(crate) heuristic_commits: BTreeMap<Transaction, u64>,
     /// The number of commits so far.
@@ -54,7 +54,7 @@ pub(crate) struct Participant {
 
 /// This participant's state for one transaction.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Part {
+pub(crate) struct ParticipantTransaction {
     pub(crate) presumption: Presumption,
     /// All participants, and the incarnation of each that was asked to prepare.
     pub(crate) participants: Vec<(NodeId, Boot)>,
@@ -174,7 +174,7 @@ impl RedoLog {
     }
 }
 
-impl Part {
+impl ParticipantTransaction {
     pub(crate) fn boot_of(&self, node: NodeId) -> Boot {
         let entry = self
             .participants
@@ -219,7 +219,7 @@ impl Participant {
     }
 
     /// The parts in doubt.
-    pub(crate) fn in_doubt_parts(&self) -> impl Iterator<Item = &Part> + Clone {
+    pub(crate) fn in_doubt_parts(&self) -> impl Iterator<Item = &ParticipantTransaction> + Clone {
         let in_doubt = self.in_doubt.iter();
         in_doubt.filter_map(|transaction| self.parts.get(transaction))
     }

@@ -5,7 +5,7 @@ use crate::{
     config::backoff,
     coordinator::{LiveTransaction, Phase},
     garbage::OldestRecord,
-    participant_state::{InDoubtState, Part, Participant, RedoEntry, State},
+    participant_state::{InDoubtState, Participant, ParticipantTransaction, RedoEntry, State},
     record::is_read_only,
 };
 use alloc::vec::Vec;
@@ -143,10 +143,10 @@ impl TwoPhase {
         self.coordinator.live.insert(transaction, live_transaction);
     }
 
-    fn participation_or_insert(&mut self, transaction: Transaction) -> &mut Part {
+    fn participation_or_insert(&mut self, transaction: Transaction) -> &mut ParticipantTransaction {
         let presumption = self.config.options().presumption;
         let parts = &mut self.participant.parts;
-        parts.get_or_insert_with(transaction, || Part {
+        parts.get_or_insert_with(transaction, || ParticipantTransaction {
             presumption,
             participants: Vec::new(),
             state: State::Aborted { is_applied: true },
@@ -170,7 +170,7 @@ impl TwoPhase {
             record: OldestRecord::new(lsn),
             ..InDoubtState::default()
         };
-        let participation = Part {
+        let participation = ParticipantTransaction {
             presumption,
             participants,
             state: State::Prepared(in_doubt_state),

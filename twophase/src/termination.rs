@@ -7,7 +7,7 @@ use crate::{
     coordinator::transaction_lower_bound,
     garbage::OldestRecord,
     participant::next_commit_order,
-    participant_state::{Part, RedoEntry, State},
+    participant_state::{ParticipantTransaction, RedoEntry, State},
     record::is_read_only,
 };
 use alloc::vec::Vec;
@@ -269,7 +269,7 @@ impl TwoPhase {
         );
         let is_applied = !participation
             .is_some_and(|participation| matches!(participation.state, State::Working { .. }));
-        let participation = Part {
+        let participation = ParticipantTransaction {
             presumption,
             participants: Vec::new(),
             state: State::Aborted { is_applied },

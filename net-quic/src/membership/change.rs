@@ -89,7 +89,7 @@ impl fmt::Debug for ChangeOptions<'_> {
 /// A change that all groups reflect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub struct Changed {
+pub struct ChangeOutcome {
     /// The index of a membership of the last group that reflects the change.
     pub index: Index,
     /// False if no group had to be changed. For a removal, the node ID may then be mistyped.
@@ -137,7 +137,7 @@ impl Client {
         &self,
         change: &Change,
         options: &ChangeOptions<'_>,
-    ) -> Result<Changed, ChangeError> {
+    ) -> Result<ChangeOutcome, ChangeError> {
         let outcome = change.ensure_in_all_groups(self, options).await?;
         let Change::AddVoter(member) = change else {
             return Ok(outcome);
@@ -156,7 +156,7 @@ impl Change {
         &self,
         client: &Client,
         options: &ChangeOptions<'_>,
-    ) -> Result<Changed, ChangeError> {
+    ) -> Result<ChangeOutcome, ChangeError> {
         let mut survey = match self {
             Self::Readmit(member) => Survey::without(member.node),
             _ => Survey::default(),
@@ -169,7 +169,7 @@ impl Change {
                 .await?;
             (index, is_new) = (group_outcome.index, is_new || group_outcome.is_new);
         }
-        Ok(Changed { index, is_new })
+        Ok(ChangeOutcome { index, is_new })
     }
 
     async fn ensure_in_group(
@@ -178,8 +178,8 @@ impl Change {
         group: GroupId,
         timeout: Duration,
         survey: &mut Survey,
-    ) -> Result<Changed, ChangeError> {
-        let success = |index, is_new| Ok(Changed { index, is_new });
+    ) -> Result<ChangeOutcome, ChangeError> {
+        let success = |index, is_new| Ok(ChangeOutcome { index, is_new });
         let failure = |response, obstacle| {
             Err(ChangeError {
                 group,

@@ -24,6 +24,6 @@ mod change;
 mod replacement;
 mod survey;
 
-pub use change::{Change, ChangeError, ChangeOptions, Changed, Obstacle};
+pub use change::{Change, ChangeError, ChangeOptions, ChangeOutcome, Obstacle};
 pub use replacement::{DiskReplacement, Readmitted, ReplaceError};
 pub use survey::{MemberInfo, Membership};

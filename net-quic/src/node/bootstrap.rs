@@ -32,7 +32,7 @@ use crate::{
     Endpoint,
     transport::{
         bootstrap::{Bootstrap, Confirmation, DiskQuery, Hold},
-        growth::Doubt,
+        growth::NotServingReason,
         snapshots::blocking,
     },
 };
@@ -256,7 +256,7 @@ impl Confirmations {
     /// later members may be down.
     pub(super) fn track_growth(self: &Arc<Self>, endpoint: &Endpoint, node: NodeId) {
         let (this, bootstrap) = (Arc::clone(self), Arc::clone(endpoint.bootstrap()));
-        let write_permits = endpoint.directory_writers();
+        let write_permits = endpoint.directory_write_permits();
         for group in &self.stored().grown_groups {
             bootstrap.growth.insert(*group);
         }
@@ -266,9 +266,11 @@ impl Confirmations {
                 bootstrap.growth.observed.notified().await;
                 sleep(OUTGROWN_AFTER).await;
                 let mut grown_groups = bootstrap.growth.grown_groups();
-                grown_groups.retain(|group| bootstrap.doubt(*group, node) == Some(Doubt::Outgrown));
+                grown_groups.retain(|group| {
+                    bootstrap.doubt(*group, node) == Some(NotServingReason::Outgrown)
+                });
                 if let Some(group) = grown_groups.first().filter(|_| !has_warned) {
-                    tracing::warn!(group = group.0, "{}", Doubt::Outgrown);
+                    tracing::warn!(group = group.0, "{}", NotServingReason::Outgrown);
                     has_warned = true;
                 }
                 let _only_writer = this.confirming_nodes.lock().await;
@@ -300,7 +302,7 @@ impl Confirmations {
             hold: bootstrap.hold(group, awaited_nodes),
             bootstrap,
             query: endpoint.disk_query(),
-            write_permits: endpoint.directory_writers(),
+            write_permits: endpoint.directory_write_permits(),
             needs_group_entry: false,
         };
         let connection_changes = endpoint.peer_disks();

@@ -33,7 +33,7 @@ impl<A: Runnable> RunningNode<A> {
     ///
     /// Such a node cannot tell a new cluster from the loss of its disk. It stops serving as soon as
     /// a member that was added later connects, and this call gives those members the time.
-    pub fn await_later_members(&self) {
+    pub fn start_bootstrap_grace_period(&self) {
         self.endpoint.bootstrap().growth.start_listening_period();
     }
 }

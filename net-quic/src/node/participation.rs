@@ -3,7 +3,9 @@
 use super::{bootstrap::describe_wait, isolation::IsolationDetector};
 use crate::{
     Endpoint,
-    transport::{bootstrap::Bootstrap, cluster_settings::ClusterSettings, growth::Doubt},
+    transport::{
+        bootstrap::Bootstrap, cluster_settings::ClusterSettings, growth::NotServingReason,
+    },
 };
 use consensus_core::{Algorithm, Contract, DiskId, GroupId, NodeId, runtime::Watch};
 use std::{
@@ -67,7 +69,7 @@ impl Participation {
     }
 
     /// Why the replica's log may not be that of its group.
-    pub(super) fn doubt(&self) -> Option<Doubt> {
+    pub(super) fn doubt(&self) -> Option<NotServingReason> {
         let has_log = self.contract == Contract::ReplicatedLog;
         has_log.then(|| self.bootstrap.doubt(self.group, self.node))?
     }

@@ -242,7 +242,7 @@ async fn establish(
             ));
         }
     };
-    let certificate_info = handshake::peer_name(connection, &shared.hello)?;
+    let certificate_info = handshake::peer_certificate_info(connection, &shared.hello)?;
     let is_allowed = match certificate_info.role {
         Role::Node(_) => is_peer,
         Role::Client | Role::Operator => !is_peer,

@@ -6,7 +6,7 @@
 use super::{
     bulk::{self, BulkError, TransferMessage},
     cluster_settings::exchange::SETTINGS_SINCE,
-    growth::{Doubt, GrowthTracker},
+    growth::{GrowthTracker, NotServingReason},
     shared::Shared,
 };
 use consensus_core::{DiskId, GroupId, Index, NodeId, platform::NodeBug, service::Group};
@@ -140,7 +140,7 @@ impl Bootstrap {
     }
 
     /// Why the replicated log `group` of this `node` may be a second, empty one.
-    pub(crate) fn doubt(&self, group: GroupId, node: NodeId) -> Option<Doubt> {
+    pub(crate) fn doubt(&self, group: GroupId, node: NodeId) -> Option<NotServingReason> {
         self.growth.doubt(group, || {
             let membership = locked(&self.memberships).get(&group)?.borrow().clone()?;
             Some(membership.index == Index::ZERO && membership.member(node).is_some())

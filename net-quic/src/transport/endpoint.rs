@@ -134,7 +134,7 @@ impl Endpoint {
             link: config.link,
             closing: watch::Sender::new(false),
             peer_disks: watch::Sender::default(),
-            directory_writers: Arc::new(Semaphore::new(DIRECTORY_WRITERS as usize)),
+            directory_write_permits: Arc::new(Semaphore::new(DIRECTORY_WRITERS as usize)),
             bootstrap: Arc::default(),
             cluster_settings: Arc::default(),
             witness,
@@ -224,7 +224,10 @@ impl Endpoint {
     }
 
     /// Publishes leader changes to clients while the node runs.
-    pub(crate) fn follow_leader(&self, mut leadership: watch::Receiver<(Epoch, Option<NodeId>)>) {
+    pub(crate) fn publish_leader_changes(
+        &self,
+        mut leadership: watch::Receiver<(Epoch, Option<NodeId>)>,
+    ) {
         let shared = Arc::clone(&self.shared);
         self.shared.spawn(async move {
             loop {
@@ -260,8 +263,8 @@ impl Endpoint {
 
     /// A task holds a permit while it writes disk IDs to the data directory. [`shutdown`](Self::shutdown)
     /// waits for all permits.
-    pub(crate) fn directory_writers(&self) -> Arc<Semaphore> {
-        Arc::clone(&self.shared.directory_writers)
+    pub(crate) fn directory_write_permits(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.shared.directory_write_permits)
     }
 
     pub(crate) fn bootstrap(&self) -> &Arc<Bootstrap> {
@@ -590,7 +593,7 @@ impl Endpoint {
         }
         // Wait for pending writes, because the next owner of the directory may write the same
         // files.
-        let writers = &self.shared.directory_writers;
+        let writers = &self.shared.directory_write_permits;
         let drain_result =
             timeout(FILE_WRITE_TIMEOUT, writers.acquire_many(DIRECTORY_WRITERS)).await;
         writers.close();

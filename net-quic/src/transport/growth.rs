@@ -25,7 +25,7 @@ const REDIAL_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Why a replica that has only the initial membership does not serve.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum Doubt {
+pub(crate) enum NotServingReason {
     #[error(
         "a peer has joined this group by a membership change that this node's log lacks. If this \
          node does not catch up, it has lost its disk and started a second, empty group: stop it \
@@ -92,7 +92,7 @@ impl GrowthTracker {
         &self,
         group: GroupId,
         is_initial: impl FnOnce() -> Option<bool>,
-    ) -> Option<Doubt> {
+    ) -> Option<NotServingReason> {
         if !self.has_doubts.load(SeqCst) {
             return None;
         }
@@ -103,8 +103,8 @@ impl GrowthTracker {
                 state.grown_groups.remove(&group);
                 None
             }
-            Some(true) if state.grown_groups.contains(&group) => Some(Doubt::Outgrown),
-            _ => state.listens_until.map(|_| Doubt::Listening),
+            Some(true) if state.grown_groups.contains(&group) => Some(NotServingReason::Outgrown),
+            _ => state.listens_until.map(|_| NotServingReason::Listening),
         };
         let has_doubts = !state.grown_groups.is_empty() || state.listens_until.is_some();
         self.has_doubts.store(has_doubts, SeqCst);

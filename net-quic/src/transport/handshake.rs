@@ -76,7 +76,10 @@ pub(crate) fn peer_chain(connection: &Connection) -> Vec<CertificateDer<'static>
 
 /// Reads the remote end's name from its certificate, and checks the cluster ID. TLS has already
 /// verified the chain.
-pub(crate) fn peer_name(connection: &Connection, own_hello: &Hello) -> Result<Name, CloseReason> {
+pub(crate) fn peer_certificate_info(
+    connection: &Connection,
+    own_hello: &Hello,
+) -> Result<Name, CloseReason> {
     let unnamed_error = |reason: String| CloseReason::new(Counter::UnnamedCertificate, reason);
     let chain = peer_chain(connection);
     let leaf = chain
@@ -198,7 +201,7 @@ pub(crate) async fn run_as_dialer(
     limits: &Limits,
     expected_node: NodeId,
 ) -> Result<EstablishedConnection, CloseReason> {
-    let certificate_info = peer_name(connection, own_hello)?;
+    let certificate_info = peer_certificate_info(connection, own_hello)?;
     if certificate_info.role != Role::Node(expected_node) {
         let reason = format!(
             "dialed node {expected_node}, but got a certificate of {}",
@@ -335,7 +338,7 @@ mod tests {
             Ok(sent_frame_count())
         };
         let (certificate_result, listener_hello, dialer_hello) = (
-            peer_name(&connection, &hello(node)),
+            peer_certificate_info(&connection, &hello(node)),
             hello(node),
             hello(NodeId(0)),
         );

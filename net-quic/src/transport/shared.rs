@@ -63,7 +63,7 @@ pub(crate) struct Shared {
     pub(crate) peer_disks: watch::Sender<BTreeMap<NodeId, DiskId>>,
     /// A permit is held while disks or their confirmations are written to the data directory. Closed
     /// when the endpoint has ended.
-    pub(crate) directory_writers: Arc<Semaphore>,
+    pub(crate) directory_write_permits: Arc<Semaphore>,
     pub(crate) bootstrap: Arc<Bootstrap>,
     pub(crate) cluster_settings: Arc<ClusterSettings>,
     pub(crate) witness: Arc<Witness>,

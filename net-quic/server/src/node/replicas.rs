@@ -160,7 +160,7 @@ fn start_grace_period_if_unconfirmed<A: Runnable>(config: &Config, replica: &Run
         && is_persistent(config)
         && replica.boot() == Boot(1)
     {
-        replica.await_later_members();
+        replica.start_bootstrap_grace_period();
     }
 }
 

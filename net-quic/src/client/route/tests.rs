@@ -127,7 +127,7 @@ async fn a_client_learns_the_next_leader_from_a_restarted_node() {
     let (protocol, options) = Default::default();
     let leader = runtime::cluster::<Raft>(1, &protocol, &options).unwrap();
     restarted_node.serve(HungGateway, String::new);
-    restarted_node.follow_leader(leader[0].watch().led());
+    restarted_node.publish_leader_changes(leader[0].watch().led());
     address_tx.send_replace(restarted_node.local_address().unwrap());
     client.leader.prefer(NodeId(2));
     let (from, to) = (NodeId(2), NodeId(1));

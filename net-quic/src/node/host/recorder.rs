@@ -41,7 +41,7 @@ pub(super) fn start(
         file,
         has_failed_write: false,
     };
-    let write_permits = endpoint.directory_writers();
+    let write_permits = endpoint.directory_write_permits();
     let bootstrap = Arc::clone(endpoint.bootstrap());
     endpoint.spawn(async move {
         loop {

@@ -404,7 +404,7 @@ impl Host {
             endpoint.follow_other_group(group, membership, initial_disk);
         } else {
             endpoint.follow_membership(membership);
-            endpoint.follow_leader(status_source.watch.led());
+            endpoint.publish_leader_changes(status_source.watch.led());
         }
         started_replica
             .gateway

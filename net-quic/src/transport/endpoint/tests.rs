@@ -358,7 +358,7 @@ async fn only_nodes_are_sent_the_frames_of_a_claim() {
 async fn shutdown_waits_for_directory_writes_and_rejects_later_writes() {
     let endpoint = bind(&ClusterCa::generate(CLUSTER).unwrap());
     let (writers, address) = (
-        endpoint.directory_writers(),
+        endpoint.directory_write_permits(),
         endpoint.local_address().unwrap(),
     );
     let write_permit = writers.acquire().await.unwrap();

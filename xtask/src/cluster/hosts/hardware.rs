@@ -1,7 +1,7 @@
 //! The hardware of a remote machine, for reports.
 
 use super::shell::Shell;
-use bench::report::{environment::cpu_in, model::Machine};
+use bench::report::{environment::parse_cpu_model, model::Machine};
 
 /// Queries the machine, as Linux or as macOS. A value that it does not report stays unknown.
 pub(super) async fn describe(shell: &Shell, name: String) -> Machine {
@@ -15,7 +15,7 @@ pub(super) async fn describe(shell: &Shell, name: String) -> Machine {
     let mut machine = Machine::default();
     machine.name = name;
     machine.cpu = match query("sort -u /proc/cpuinfo").await {
-        Some(cpuinfo) => cpu_in(&cpuinfo),
+        Some(cpuinfo) => parse_cpu_model(&cpuinfo),
         None => query("sysctl -n machdep.cpu.brand_string").await,
     };
     machine.cores = query_number("nproc || sysctl -n hw.ncpu").await;
