@@ -53,6 +53,7 @@ impl OwnDisk {
 
     /// The same disk, for a node that the entry at `index` may have added without a disk ID.
     #[must_use]
+    #[doc(alias = "with_first_index_without_disk_id")]
     pub const fn or_unnamed_from(self, index: Index) -> Self {
         Self {
             unnamed_from: Some(index),
@@ -68,6 +69,7 @@ impl OwnDisk {
 
     /// The first index at which an unnamed member refers to this disk, if any.
     #[must_use]
+    #[doc(alias = "first_index_without_disk_id")]
     pub const fn unnamed_from(&self) -> Option<Index> {
         self.unnamed_from
     }
@@ -146,6 +148,7 @@ pub enum Standing {
 impl Standing {
     /// The index of a committed membership that refers to the disk; zero if none is known.
     #[must_use]
+    #[doc(alias = "committed_membership_index")]
     pub const fn listed_at(self) -> Index {
         match self {
             Self::Added(index) => index,
@@ -221,6 +224,7 @@ pub struct Claim {
     /// The disk's standing in every log that `logs` does not list.
     pub standing: Standing,
     /// Logs in which the disk is [`Standing::Added`], each with that index.
+    #[doc(alias = "added_index_by_log")]
     pub logs: Vec<(u16, Index)>,
 }
 

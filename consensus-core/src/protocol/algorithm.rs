@@ -261,6 +261,7 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
 
     /// How long a fault from [`outside`](Self::outside) must last to do harm under these options;
     /// zero if any duration does. Simulations that inject such faults make them last longer.
+    #[doc(alias = "harmful_fault_duration_min")]
     fn harmful_after(options: &Self::Options) -> Duration {
         let _ = options;
         Duration::ZERO
@@ -291,6 +292,7 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     /// completing a quorum with its own vote. If not, the driver may defer the report until the
     /// next input, so return false only if another input is certain. The driver tracks held
     /// messages and events itself. Default: true. Must be cheap.
+    #[doc(alias = "needs_durability_report")]
     fn needs_disk(&self) -> bool {
         true
     }
@@ -318,6 +320,7 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     }
 
     /// The state of its log, if any, for operators. Must be cheap, and never wait for the disk.
+    #[doc(alias = "log_status")]
     fn view(&self) -> Option<LogView> {
         None
     }
@@ -338,6 +341,7 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
 
     /// Its unresolved transactions, for operators; `None` for contracts without transactions. Must
     /// be cheap, and never wait for the disk.
+    #[doc(alias = "unresolved_transactions")]
     fn unresolved(&self) -> Option<Unresolved> {
         None
     }

@@ -146,6 +146,7 @@ impl LeaderRest {
     /// Whether followers may be quiesced. Only a heartbeat without an offer, or the messages for a
     /// new entry, wake them.
     #[must_use]
+    #[doc(alias = "followers_may_be_quiescent")]
     pub const fn may_followers_rest(&self) -> bool {
         self.last_was_offer
     }
@@ -158,6 +159,7 @@ impl LeaderRest {
     }
 
     /// Records that a follower has woken up, which invalidates earlier acceptances.
+    #[doc(alias = "invalidate_acceptances")]
     pub const fn interrupt(&mut self) {
         self.first_offer_round = 0;
     }

@@ -86,6 +86,7 @@ use crate::{
 use core::fmt;
 
 /// The hosted node's ID in the outer protocol. No machine has this ID.
+#[doc(alias = "HOSTED_NODE_ID")]
 pub const HOSTED: NodeId = NodeId(u16::MAX);
 
 /// Connects a protocol with the group that hosts one of its nodes.

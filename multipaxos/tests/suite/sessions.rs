@@ -234,11 +234,11 @@ fn a_snapshot_matches_its_manifest_and_includes_the_sessions() {
         services.applications[&2].service.machine()
     );
     for event in services.cluster.events(2) {
-        let consensus_core::contract::replicated_log::Event::Committed(run) = event else {
+        let consensus_core::contract::replicated_log::Event::Committed(entries) = event else {
             continue;
         };
-        if let Some(later_run) = run.cut(manifest.index.next()..run.last().next()) {
-            let event = consensus_core::contract::replicated_log::Event::Committed(later_run);
+        if let Some(later_entries) = entries.cut(manifest.index.next()..entries.last().next()) {
+            let event = consensus_core::contract::replicated_log::Event::Committed(later_entries);
             restored_service.event(Time::ZERO, event, &mut out);
         }
     }

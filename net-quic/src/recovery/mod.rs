@@ -113,6 +113,7 @@ pub enum RecoveryError {
         "the state has applied a log up to entry {0}, so it cannot seed a new log: take a backup \
          of its group, and create the new cluster from it with `create_cluster`"
     )]
+    #[doc(alias = "StateHasAppliedEntries")]
     HasLog(Index),
     /// The snapshot is not self-contained, such as a checkpoint; see [`RecoveryOptions::with_state`].
     #[error(

@@ -4,14 +4,14 @@ use super::cluster::{Cluster, Load, TestDir, free_addresses, join_addresses, wai
 use std::{fs, path::Path, time::Instant};
 
 /// `option` is the protocol's effective setting as `inspect` shows it. Its value is the timeout
-/// divided by `divisor`.
-async fn change_settings_under_load(algorithm: &str, option: &str, divisor: u64) {
+/// divided by `timeout_divisor`.
+async fn change_settings_under_load(algorithm: &str, option: &str, timeout_divisor: u64) {
     let directory = TestDir::new(&format!("settings-{algorithm}"));
     let mut cluster = Cluster::bootstrap(&directory, algorithm);
     let load = Load::start(cluster.client("client"));
     load.wait_for_writes(100).await;
     let has_timeout_ms = |ms: u64| {
-        let expected_us = ms * 1_000 / divisor;
+        let expected_us = ms * 1_000 / timeout_divisor;
         move |status: &serde_json::Value| status["timeouts_us"][option] == expected_us
     };
     wait_for_all_nodes(&cluster, "has the default", has_timeout_ms(150)).await;
@@ -68,7 +68,7 @@ async fn timeouts_and_limits_of_multipaxos_change_without_a_restart() {
 
 /// The node's terminal was closed, or the program that read its log has exited.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_log_is_not_read_follows_sighup() {
+async fn a_node_with_closed_stderr_reloads_its_settings_on_sighup() {
     let directory = TestDir::new("unread");
     let addresses = free_addresses(1);
     directory.expect_exit(0, &["found", "old", "--at", &join_addresses(&addresses)]);

@@ -391,7 +391,7 @@ fn response_of_the_wrong_kind_is_a_violation() {
 }
 
 #[test]
-fn keys_are_checked_separately_and_leadership_guarantees_nothing() {
+fn keys_are_checked_separately_and_leader_queries_are_ignored() {
     let mut other_key_write = put((0, 1), 1, "a");
     other_key_write.operation = kv::Operation::Put {
         key: Bytes::from_static(b"other"),

@@ -59,7 +59,7 @@ impl Cache {
             .map(|position| &self.entries[position].newest_value)
         {
             Some(Some((version, value))) => Lookup::Known(*version, value),
-            None if !self.may_be_evicted(key) => Lookup::New,
+            None if !self.may_have_been_evicted(key) => Lookup::New,
             Some(None) | None => Lookup::Forgotten,
         }
     }
@@ -156,7 +156,7 @@ impl Cache {
         self.entries[newer_position].older_position = older_position;
     }
 
-    fn may_be_evicted(&self, key: &Key) -> bool {
+    fn may_have_been_evicted(&self, key: &Key) -> bool {
         let (word_index, bit_mask) = self.filter_bit(key);
         self.evicted_filter
             .get(word_index)
