@@ -124,6 +124,14 @@ impl TransactionHistory {
         }
     }
 
+    /// A no vote binds only its own incarnation. A newer one may be asked and vote again.
+    fn withdraw_older_no_vote(&mut self, node: NodeId, boot: Boot) {
+        let no_vote_boot = self.no_voters.get(&node);
+        if no_vote_boot.is_some_and(|no_vote_boot| *no_vote_boot < boot) {
+            self.no_voters.remove(&node);
+        }
+    }
+
     /// A participant whose vote is missing or no. There must be none if the decision is commit.
     fn missing_yes_vote(&self, transaction: Transaction) -> Option<NodeId> {
         let has_agreed = |node: &NodeId| {
@@ -304,8 +312,12 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
                 }
             }
             Record::End { .. } => history.has_ended = true,
-            Record::Prepared { .. } => {
+            Record::Prepared { participants, .. } => {
                 history.prepared_nodes.insert(node);
+                // A crash may stop the yes vote. The inquiry after the restart then takes its place.
+                if let Some((_, boot)) = participants.iter().find(|(id, _)| *id == node) {
+                    history.withdraw_older_no_vote(node, *boot);
+                }
             }
             Record::Committed { .. } => {
                 history.committed_nodes.insert(node);
@@ -330,14 +342,8 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
                 boot,
             } => {
                 let history = self.history_of(*transaction);
-                // A no vote binds only its own incarnation. A newer one may be asked and vote
-                // again.
-                let has_older_no_vote = history
-                    .no_voters
-                    .get(&node)
-                    .is_some_and(|no_vote_boot| no_vote_boot < boot);
-                if has_older_no_vote && !matches!(vote, Ballot::No(_)) {
-                    history.no_voters.remove(&node);
+                if !matches!(vote, Ballot::No(_)) {
+                    history.withdraw_older_no_vote(node, *boot);
                 }
                 match vote {
                     Ballot::Yes => {
@@ -439,5 +445,54 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
 
     fn judged(&self) -> &[u64] {
         &self.check_counts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Presumption;
+    use alloc::vec;
+    use bytes::Bytes;
+
+    /// Checks a commit whose participant voted no in boot 1, and then prepared in `prepared_boot`
+    /// without sending a vote.
+    fn check_commit_after_no_vote(prepared_boot: Boot) -> Result<(), Violation> {
+        let (coordinator, participant) = (NodeId(1), NodeId(2));
+        let transaction = Transaction {
+            coordinator,
+            boot: Boot(1),
+            sequence: 1,
+        };
+        let presumption = Presumption::Nothing;
+        let mut invariants = TwoPhaseInvariants::default();
+        let no_vote = Message::Vote {
+            transaction,
+            vote: Ballot::No(Bytes::new()),
+            boot: Boot(1),
+        };
+        invariants.sent(participant, &no_vote)?;
+        let prepared_record = Record::Prepared {
+            transaction,
+            presumption,
+            participants: vec![(participant, prepared_boot)],
+            redo: Bytes::new(),
+        };
+        invariants.durable(participant, &prepared_record)?;
+        let commit_record = Record::Decided {
+            transaction,
+            outcome: Outcome::Commit,
+            presumption,
+            participants: vec![participant],
+        };
+        invariants.durable(coordinator, &commit_record)?;
+        invariants.check_history(transaction)
+    }
+
+    #[test]
+    fn only_a_newer_incarnation_supersedes_a_no_vote() {
+        assert_eq!(check_commit_after_no_vote(Boot(2)), Ok(()));
+        let violation = check_commit_after_no_vote(Boot(1)).expect_err("the vote has changed");
+        assert_eq!(violation.property, "ac3_validity");
     }
 }
