@@ -31,7 +31,7 @@ pub use progress::BackupProgress;
 pub use shards::{RestoreError, ShardBackup};
 pub(crate) use target::Target;
 
-use crate::{CallError, Client};
+use crate::{CallError, Client, status::NodeStatus};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, GroupId, Index, NodeId, Sequence,
@@ -232,7 +232,7 @@ async fn throttle(started_at: Instant, bytes_written: u64, options: &BackupOptio
 
 /// The fields of a node's status that a backup needs.
 #[derive(Debug)]
-struct NodeStatus {
+struct SourceStatus {
     node: NodeId,
     is_leader: bool,
     applied: u64,
@@ -243,37 +243,36 @@ struct NodeStatus {
     reports_version: bool,
 }
 
-fn parse_node_status(node: NodeId, status: &str) -> Result<Option<NodeStatus>, BackupError> {
-    let status: serde_json::Value = serde_json::from_str(status).unwrap_or_default();
-    if shards::has_shards(&status) {
+/// `None` if the node is still starting.
+fn source_status(node: NodeId, status: &NodeStatus) -> Result<Option<SourceStatus>, BackupError> {
+    if shards::has_shards(status) {
         return Err(BackupError::HasShards);
     }
-    let log = &status["log"];
     // A multi-group node that has no group 0 reports its list of groups instead.
-    let groups = status["groups"]
-        .as_array()
-        .filter(|groups| !groups.is_empty());
-    if groups.is_some_and(|groups| groups.iter().all(|hosted_group| hosted_group["group"] != 0)) {
+    let groups = status.groups();
+    if !groups.is_empty() && groups.iter().all(|hosted_group| hosted_group.group != 0) {
         return Err(BackupError::NoGroup);
     }
-    // A node that has just started reports neither its log nor its protocol status.
-    let has_protocol_status = status["status"]
-        .as_str()
-        .is_some_and(|text| !text.is_empty());
-    if log.is_null() && status.get("log").is_some() && has_protocol_status {
-        return Err(BackupError::NothingKept);
-    }
-    let node_status = log["applied"].as_u64().map(|applied| NodeStatus {
+    let Some(replica) = &status.replica else {
+        return Ok(None);
+    };
+    let Some(log) = &replica.log else {
+        // A node that has just started reports neither its log nor its protocol status.
+        return match replica.status.is_empty() {
+            true => Ok(None),
+            false => Err(BackupError::NothingKept),
+        };
+    };
+    let snapshots = replica.snapshots.as_ref();
+    let incoming_snapshot = snapshots.and_then(|snapshots| snapshots.receiving.as_ref());
+    Ok(Some(SourceStatus {
         node,
-        is_leader: log["role"] == "leader",
-        applied,
-        received_bytes: status["snapshots"]["receiving"]["bytes"]
-            .as_u64()
-            .unwrap_or_default(),
-        disk_full: status["disk_full"] == true,
-        reports_version: status["version"].is_string(),
-    });
-    Ok(node_status)
+        is_leader: log.is_leader(),
+        applied: log.applied,
+        received_bytes: incoming_snapshot.map_or(0, |transfer| transfer.bytes),
+        disk_full: status.disk_full == Some(true),
+        reports_version: replica.version.is_some(),
+    }))
 }
 
 impl Client {
@@ -425,10 +424,10 @@ impl Client {
         &self,
         node: NodeId,
         unresponsive_nodes: &UnresponsiveNodes,
-    ) -> Result<Option<NodeStatus>, BackupError> {
-        let inspect_result = self.inspect(node, RESPONSE_TIMEOUT).await;
-        unresponsive_nodes.record_result(node, &inspect_result);
-        inspect_result.map_or(Ok(None), |text| parse_node_status(node, &text))
+    ) -> Result<Option<SourceStatus>, BackupError> {
+        let response = self.status(node, RESPONSE_TIMEOUT).await;
+        unresponsive_nodes.record_result(node, &response);
+        response.map_or(Ok(None), |status| source_status(node, &status))
     }
 }
 
@@ -438,39 +437,42 @@ mod tests {
     use crate::{
         ClusterCa, Gateway, Limits, Role,
         client::connection::tests::{CLUSTER, bind},
+        status::tests::{host_status, replica_status},
     };
+    use serde_json::json;
+
+    fn status_without_log(protocol_status: &str) -> NodeStatus {
+        replica_status(&json!({ "status": protocol_status }))
+    }
+
+    fn status_with_log(version: Option<&str>, role: &str, applied: u64) -> NodeStatus {
+        replica_status(&json!({ "version": version, "log": { "role": role, "applied": applied } }))
+    }
 
     #[test]
     fn a_node_without_a_log_is_distinguished_from_a_starting_node() {
-        let parse_status = |status: &str| parse_node_status(NodeId(1), status);
-        let paxos_result = parse_status(r#"{ "status": "Status { … }", "log": null }"#);
+        let parse_status = |status: &NodeStatus| source_status(NodeId(1), status);
+        let paxos_result = parse_status(&status_without_log("Status { … }"));
         assert!(
             matches!(paxos_result, Err(BackupError::NothingKept)),
             "{paxos_result:?}"
         );
-        for incomplete_status in [r#"{ "status": "", "log": null }"#, "{}", "no JSON"] {
-            assert!(
-                matches!(parse_status(incomplete_status), Ok(None)),
-                "{incomplete_status}"
-            );
-        }
-        // Multi-group nodes.
-        let groups_result = parse_status(r#"{ "groups": [{ "group": 7 }, { "group": 9 }] }"#);
+        let groups_result = parse_status(&host_status(&[7, 9]));
         assert!(
             matches!(groups_result, Err(BackupError::NoGroup)),
             "{groups_result:?}"
         );
-        for incomplete_status in [
-            r#"{ "groups": [{ "group": 0 }, { "group": 9 }] }"#,
-            r#"{ "groups": [] }"#,
+        for starting_node in [
+            status_without_log(""),
+            host_status(&[0, 9]),
+            host_status(&[]),
         ] {
             assert!(
-                matches!(parse_status(incomplete_status), Ok(None)),
-                "{incomplete_status}"
+                matches!(parse_status(&starting_node), Ok(None)),
+                "{starting_node:?}"
             );
         }
-        let leader_result =
-            parse_status(r#"{ "status": "…", "log": { "role": "leader", "applied": 7 } }"#);
+        let leader_result = parse_status(&status_with_log(None, "leader", 7));
         let is_leader_parsed =
             matches!(&leader_result, Ok(Some(status)) if status.is_leader && status.applied == 7);
         assert!(is_leader_parsed, "{leader_result:?}");
@@ -481,7 +483,7 @@ mod tests {
     async fn a_backup_of_hosts_has_to_name_the_group() {
         let ca = ClusterCa::generate(CLUSTER).unwrap();
         let host = bind(1, ca.issue(Role::Node(NodeId(1))).unwrap());
-        host.serve_groups(Box::new(|| r#"{ "groups": [{ "group": 7 }] }"#.into()));
+        host.serve_groups(Box::new(|| host_status(&[7]).to_json()));
         let addresses = [(NodeId(1), host.local_address().unwrap())];
         let identity = ca.issue(Role::Operator).unwrap();
         let operator = Client::connect(addresses.into(), &identity, Limits::default(), None);
@@ -495,15 +497,14 @@ mod tests {
     async fn a_backup_finds_the_first_group_where_most_hosts_have_others() {
         let ca = ClusterCa::generate(CLUSTER).unwrap();
         let nodes = [1, 2, 3].map(|id| bind(id, ca.issue(Role::Node(NodeId(id))).unwrap()));
-        let without_group_zero = r#"{ "groups": [{ "group": 7 }] }"#;
-        // The status of a node that has the group but no log.
-        let with_group_zero = r#"{ "status": "Status { … }", "log": null }"#;
-        for (node, status) in
-            nodes
-                .iter()
-                .zip([without_group_zero, without_group_zero, with_group_zero])
-        {
-            node.serve_groups(Box::new(move || status.into()));
+        // Only the last node has the group, which has no log.
+        let statuses = [
+            host_status(&[7]),
+            host_status(&[7]),
+            status_without_log("Status { … }"),
+        ];
+        for (node, status) in nodes.iter().zip(statuses) {
+            node.serve_groups(Box::new(move || status.to_json()));
         }
         let addresses = nodes.iter().map(|node| node.local_address().unwrap());
         let addresses = (1..).map(NodeId).zip(addresses).collect();
@@ -523,17 +524,17 @@ mod tests {
     async fn a_backup_prefers_sources_newer_than_the_first_release() {
         let ca = ClusterCa::generate(CLUSTER).unwrap();
         let identity = ca.issue(Role::Operator).unwrap();
-        let leader_status = r#"{ "version": "0.1.1", "log": { "role": "leader", "applied": 7 } }"#;
-        let follower_status =
-            r#"{ "version": "0.1.1", "log": { "role": "follower", "applied": 7 } }"#;
-        let old_follower_status = r#"{ "log": { "role": "follower", "applied": 9 } }"#;
+        let leader_status = &status_with_log(Some("0.1.1"), "leader", 7);
+        let follower_status = &status_with_log(Some("0.1.1"), "follower", 7);
+        let old_follower_status = &status_with_log(None, "follower", 9);
         for (statuses, expected_source) in [
             ([leader_status, follower_status, old_follower_status], 2),
             ([leader_status, old_follower_status, old_follower_status], 1),
         ] {
             let nodes = [1, 2, 3].map(|id| bind(id, ca.issue(Role::Node(NodeId(id))).unwrap()));
             for (node, status) in nodes.iter().zip(statuses) {
-                node.serve_groups(Box::new(move || status.into()));
+                let status = status.to_json();
+                node.serve_groups(Box::new(move || status.clone()));
             }
             let addresses = nodes.iter().map(|node| node.local_address().unwrap());
             let addresses = (1..).map(NodeId).zip(addresses).collect();
@@ -561,8 +562,7 @@ mod tests {
         }
         let ca = ClusterCa::generate(CLUSTER).unwrap();
         let node = bind(1, ca.issue(Role::Node(NodeId(1))).unwrap());
-        let status = r#"{ "status": "…", "log": { "role": "leader", "applied": 7 } }"#;
-        node.serve(FullDisk, || status.into());
+        node.serve(FullDisk, || status_with_log(None, "leader", 7).to_json());
         let addresses = [(NodeId(1), node.local_address().unwrap())];
         let identity = ca.issue(Role::Operator).unwrap();
         let operator = Client::connect(addresses.into(), &identity, Limits::default(), None);

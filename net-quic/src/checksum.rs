@@ -9,7 +9,11 @@
 //! # }
 //! ```
 
-use crate::{CallError, Client, transport::deadline};
+use crate::{
+    CallError, Client,
+    status::{ChecksumStatus, NodeStatus},
+    transport::deadline,
+};
 use consensus_core::{
     Decoder, Field as _, Index, NodeId, Sequence,
     service::{
@@ -18,7 +22,6 @@ use consensus_core::{
     },
 };
 use futures_util::future::join_all;
-use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -188,19 +191,16 @@ impl Client {
         Ok(report)
     }
 
-    async fn fetch_status_json(&self, node: NodeId) -> Result<Value, CallError> {
-        let text = self.inspect(node, REQUEST_TIMEOUT).await?;
-        Ok(serde_json::from_str(&text).unwrap_or_default())
-    }
-
     /// Any other service would take a checksum command for one of its own operations.
     async fn check_support(&self, deadline: Instant) -> Result<(), CompareError> {
         loop {
             let mut error = None;
             let mut has_responded = false;
             for node in self.nodes() {
-                match self.fetch_status_json(node).await {
-                    Ok(status) if status["checksums"].is_object() => return Ok(()),
+                // Another service may report any text as its status.
+                let response = self.inspect(node, REQUEST_TIMEOUT).await;
+                match response.map(|text| serde_json::from_str(&text)) {
+                    Ok(Ok(status)) if checksums(&status).is_some() => return Ok(()),
                     Ok(_) => has_responded = true,
                     Err(call_error) => error = Some(call_error),
                 }
@@ -247,10 +247,11 @@ impl Client {
     ) -> Result<BTreeSet<NodeId>, CompareError> {
         loop {
             for node in self.preferred_node().into_iter().chain(self.nodes()) {
-                let status = self.fetch_status_json(node).await.unwrap_or_default();
-                let members = member_ids(&status);
-                if status["log"]["applied"].as_u64() >= Some(index.0) && !members.is_empty() {
-                    return Ok(members);
+                if let Ok(status) = self.status(node, REQUEST_TIMEOUT).await
+                    && has_applied(&status, index)
+                    && let Some(members) = status.members()
+                {
+                    return Ok(members.all().map(|member| NodeId(member.node)).collect());
                 }
             }
             if Instant::now() >= deadline {
@@ -268,7 +269,7 @@ impl Client {
     ) -> Result<u64, String> {
         let mut last_response_at = Instant::now();
         loop {
-            let obstacle = match self.fetch_status_json(node).await {
+            let obstacle = match self.status(node, REQUEST_TIMEOUT).await {
                 Ok(status) => match checksum_progress(&status, index) {
                     Progress::Finished(checksum) => return checksum,
                     Progress::Waiting(reason) => {
@@ -286,12 +287,12 @@ impl Client {
     }
 }
 
-fn member_ids(status: &Value) -> BTreeSet<NodeId> {
-    let member_lists =
-        ["voters", "outgoing", "learners"].map(|kind| status["members"][kind].as_array());
-    let members = member_lists.into_iter().flatten().flatten();
-    let ids = members.filter_map(|member| u16::try_from(member["node"].as_u64()?).ok());
-    ids.map(NodeId).collect()
+fn checksums(status: &NodeStatus) -> Option<&[ChecksumStatus]> {
+    Some(&status.replica.as_ref()?.checksums.as_ref()?.recent)
+}
+
+fn has_applied(status: &NodeStatus, index: Index) -> bool {
+    status.log().is_some_and(|log| log.applied >= index.0)
 }
 
 /// How far a replica is with one checksum.
@@ -301,25 +302,22 @@ enum Progress {
     Finished(Result<u64, String>),
 }
 
-fn checksum_progress(status: &Value, index: Index) -> Progress {
+fn checksum_progress(status: &NodeStatus, index: Index) -> Progress {
     let unknown_because = |reason: &str| Progress::Finished(Err(reason.to_owned()));
-    let Some(recent_records) = status["checksums"]["recent"].as_array() else {
+    let Some(recent_records) = checksums(status) else {
         return unknown_because(
             "the node has no replica that supports checksums; upgrade or start it",
         );
     };
-    let Some(record) = recent_records
-        .iter()
-        .find(|record| record["index"] == index.0)
-    else {
-        return match status["log"]["applied"].as_u64() >= Some(index.0) {
+    let Some(record) = recent_records.iter().find(|record| record.index == index.0) else {
+        return match has_applied(status, index) {
             true => {
                 unknown_because("the node passed this index in a snapshot or a restart; try again")
             }
             false => Progress::Waiting("the node has not applied this index yet"),
         };
     };
-    match (record["value"].as_str(), record["error"].as_str()) {
+    match (&record.value, &record.error) {
         (Some(value), _) => match u64::from_str_radix(value, 16) {
             Ok(value) => Progress::Finished(Ok(value)),
             Err(_) => unknown_because("the node reported an invalid checksum"),
@@ -332,6 +330,7 @@ fn checksum_progress(status: &Value, index: Index) -> Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::status::tests::replica_status;
     use serde_json::json;
 
     fn verdict(checksums: &[Option<u64>]) -> (bool, String) {
@@ -369,13 +368,17 @@ mod tests {
 
     #[test]
     fn a_node_that_skipped_the_index_or_runs_an_earlier_release_is_unknown() {
-        let status_at =
-            |applied| json!({ "log": { "applied": applied }, "checksums": { "recent": [] } });
+        let status_at = |applied| {
+            replica_status(&json!({ "log": { "applied": applied }, "checksums": { "recent": [] } }))
+        };
         assert!(matches!(
             checksum_progress(&status_at(8), Index(9)),
             Progress::Waiting(_)
         ));
-        for status in [status_at(9), json!({ "log": { "applied": 9 } })] {
+        for status in [
+            status_at(9),
+            replica_status(&json!({ "log": { "applied": 9 } })),
+        ] {
             let progress = checksum_progress(&status, Index(9));
             assert!(matches!(progress, Progress::Finished(Err(_))));
         }

@@ -5,8 +5,9 @@
 //! `None` or empty.
 
 use crate::{CallError, Client};
-use consensus_core::NodeId;
-use serde::{Deserialize, Serialize};
+use consensus_core::{NodeId, contract::replicated_log::LogRole};
+use serde::{Deserialize, Deserializer, Serialize, de};
+use serde_json::Value;
 use std::{collections::BTreeMap, time::Duration};
 
 /// The status of a replica, or of a host that has no replica of the requested group 0.
@@ -41,10 +42,10 @@ pub struct NodeStatus {
     #[serde(default)]
     pub bootstrap_awaits: Vec<u16>,
     /// Present in the status of a replica.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "deserialize_replica")]
     pub replica: Option<ReplicaStatus>,
     /// Present in the status of a whole host.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "deserialize_host")]
     pub host: Option<HostStatus>,
 }
 
@@ -272,6 +273,12 @@ impl NodeStatus {
         self.replica.as_ref()?.members.as_ref()
     }
 
+    /// The groups of a whole host. Empty in the status of a replica.
+    #[must_use]
+    pub fn groups(&self) -> &[GroupStatus] {
+        self.host.as_ref().map_or(&[], |host| &host.groups)
+    }
+
     /// Whether the replica knows no leader and is not in its own membership. If the group counts
     /// its node as a voter, that node has lost its disk and has not been readmitted.
     #[must_use]
@@ -284,6 +291,35 @@ impl NodeStatus {
     pub(crate) fn to_json(&self) -> String {
         // By way of a `Value`, which sorts the fields by name.
         serde_json::json!(self).to_string()
+    }
+}
+
+fn deserialize_replica<'de, D: Deserializer<'de>>(
+    fields: D,
+) -> Result<Option<ReplicaStatus>, D::Error> {
+    deserialize_part(fields, "algorithm")
+}
+
+fn deserialize_host<'de, D: Deserializer<'de>>(fields: D) -> Result<Option<HostStatus>, D::Error> {
+    deserialize_part(fields, "groups")
+}
+
+/// Reads the part of a status that is present if the field `marker` is. By default, serde would
+/// report a flattened part with an invalid field as absent.
+fn deserialize_part<'de, D: Deserializer<'de>, Part: de::DeserializeOwned>(
+    fields: D,
+    marker: &str,
+) -> Result<Option<Part>, D::Error> {
+    let fields = Value::deserialize(fields)?;
+    let part = fields.get(marker).map(|_| Part::deserialize(&fields));
+    part.transpose().map_err(de::Error::custom)
+}
+
+impl LogStatus {
+    /// Whether the replica considers itself the leader.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.role == LogRole::Leader.name()
     }
 }
 
@@ -305,5 +341,63 @@ impl Client {
     pub async fn status(&self, node: NodeId, timeout: Duration) -> Result<NodeStatus, CallError> {
         let status = serde_json::from_str(&self.inspect(node, timeout).await?);
         status.map_err(|error| CallError::Denied(format!("cannot parse the status: {error}")))
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use serde_json::json;
+
+    /// The status of a Raft follower with these fields.
+    pub(crate) fn replica_status(fields: &Value) -> NodeStatus {
+        let mut status = json!({ "node": 99, "algorithm": "raft" });
+        let defaults = json!({
+            "log": {
+                "role": "follower", "epoch": "1", "last": 0, "commit": 0, "applied": 0,
+                "base": 0, "bytes": 0, "peers": [],
+            },
+            "snapshots": { "kept": 0, "sent": 0, "failed": 0, "received": 0, "sending": [] },
+        });
+        for (name, value) in fields.as_object().unwrap() {
+            let mut completed = value.clone();
+            if let (Some(own), Some(defaults)) =
+                (completed.as_object_mut(), defaults[name].as_object())
+            {
+                for (name, default) in defaults {
+                    own.entry(name).or_insert_with(|| default.clone());
+                }
+            }
+            status[name] = completed;
+        }
+        serde_json::from_value(status).unwrap()
+    }
+
+    /// The status of a host with these groups.
+    pub(crate) fn host_status(groups: &[u32]) -> NodeStatus {
+        let groups = Vec::from_iter(groups.iter().map(|group| json!({ "group": group })));
+        serde_json::from_value(json!({ "node": 99, "groups": groups })).unwrap()
+    }
+
+    #[test]
+    fn an_invalid_part_of_a_status_is_an_error_and_not_absent() {
+        for invalid_status in [
+            json!({ "node": 1, "algorithm": "raft", "log": { "role": "leader" } }),
+            json!({ "node": 1, "groups": [{ "group": 1 }, {}] }),
+        ] {
+            let error = NodeStatus::deserialize(&invalid_status).unwrap_err();
+            assert!(error.to_string().contains("missing field"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_status_describes_a_replica_or_a_host() {
+        let replica = replica_status(&json!({ "log": { "role": "leader" } }));
+        assert!(replica.host.is_none() && replica.log().is_some_and(LogStatus::is_leader));
+        let host = host_status(&[7]);
+        assert!(host.replica.is_none() && host.groups()[0].group == 7);
+        for status in [replica, host] {
+            assert_eq!(serde_json::from_str(&status.to_json()).ok(), Some(status));
+        }
     }
 }

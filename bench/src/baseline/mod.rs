@@ -86,6 +86,7 @@ pub fn serve(endpoint: &Endpoint, gateway: Floor) {
     let (status_source, stats) = (Arc::clone(&gateway), endpoint.stats());
     endpoint.serve(SharedGateway(gateway), move || {
         serde_json::json!({
+            "node": 1,
             // A single node is always the leader.
             "leader": 1,
             "counts": { "syncs": status_source.syncs() },

@@ -2,10 +2,10 @@
 
 use super::{
     Backup, BackupError, BackupOptions, BackupProgress, RESPONSE_TIMEOUT, RETRY_DELAY,
-    SnapshotError, parse_node_status, progress::Observer, target::AsyncTarget, throttle,
+    SnapshotError, progress::Observer, source_status, target::AsyncTarget, throttle,
 };
 use crate::transport::call::ClientRequest;
-use crate::{CallError, Client};
+use crate::{CallError, Client, status::NodeStatus};
 use bytes::Bytes;
 use consensus_core::{
     Decoder, Field, Index, NodeId, contract::replicated_log::Manifest, platform::NodeBug,
@@ -146,7 +146,7 @@ impl Download<'_> {
         let mut health = SourceHealth::new(node, self.min_index);
         loop {
             sleep(HEALTH_CHECK_INTERVAL).await;
-            let status = self.client.inspect(node, RESPONSE_TIMEOUT).await;
+            let status = self.client.status(node, RESPONSE_TIMEOUT).await;
             self.unresponsive_nodes.record_result(node, &status);
             let Some((error, stalled_since)) = health.check(status) else {
                 continue;
@@ -234,12 +234,12 @@ impl SourceHealth {
     }
 
     /// Returns why and since when the source is stalled, if it is.
-    fn check(&mut self, status: Result<String, CallError>) -> Option<(BackupError, Instant)> {
+    fn check(&mut self, status: Result<NodeStatus, CallError>) -> Option<(BackupError, Instant)> {
         let error = match status {
             // The connection is alive. On a slow link the status waits behind a chunk.
             Err(CallError::Timeout) => None,
             Err(error) => Some(error.into()),
-            Ok(status) => parse_node_status(self.node, &status)
+            Ok(status) => source_status(self.node, &status)
                 .ok()
                 .flatten()
                 .and_then(|status| {
@@ -313,6 +313,7 @@ mod tests {
     use crate::{
         ClusterCa, Gateway, Limits, Role,
         client::connection::tests::{CLUSTER, bind},
+        status::tests::replica_status,
     };
     use consensus_core::{ClientId, Sequence, service::Answer};
 
@@ -344,10 +345,10 @@ mod tests {
     async fn a_source_is_stalled_while_it_is_unreachable_or_stuck_behind() {
         let mut health = SourceHealth::new(NodeId(2), Index(9));
         let status = |applied: u64, received_bytes: u64| {
-            let snapshots = serde_json::json!({ "receiving": { "bytes": received_bytes } });
+            let snapshots = serde_json::json!({ "receiving": { "peer": 1, "bytes": received_bytes, "size": 200 } });
             let status =
                 serde_json::json!({ "log": { "applied": applied }, "snapshots": snapshots });
-            Ok(status.to_string())
+            Ok(replica_status(&status))
         };
         let disconnected = || Err(CallError::Disconnected(NodeId(2)));
         // The seconds for which it has been stalled, with one check per second.
@@ -386,7 +387,7 @@ mod tests {
             let log = serde_json::json!({ "role": role, "applied": 7 });
             let status =
                 serde_json::json!({ "version": "0.1.2", "disk_full": disk_full, "log": log });
-            node.serve(NoBackups, move || status.to_string());
+            node.serve(NoBackups, move || replica_status(&status).to_json());
         }
         let addresses = nodes.iter().map(|node| node.local_address().unwrap());
         let addresses = (1..).map(NodeId).zip(addresses).collect();

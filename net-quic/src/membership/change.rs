@@ -343,13 +343,14 @@ async fn set_member_address(
 
 #[cfg(test)]
 mod tests {
-    use super::{super::survey::tests::parse_status, *};
+    use super::*;
+    use crate::status::tests::replica_status;
     use consensus_core::DiskId;
     use serde_json::json;
     use std::net::SocketAddr;
 
     fn newest_membership<const N: usize>(statuses: [&serde_json::Value; N]) -> Option<Membership> {
-        Membership::newest(&statuses.map(|status| parse_status(status.clone())))
+        Membership::newest(&statuses.map(replica_status))
     }
 
     #[test]

@@ -59,7 +59,8 @@ impl Membership {
     /// The newest membership in the statuses of one group's replicas. `None` if no status has one,
     /// as for protocols with a fixed membership.
     #[must_use]
-    pub fn newest(statuses: &[NodeStatus]) -> Option<Self> {
+    pub fn newest<'a>(statuses: impl IntoIterator<Item = &'a NodeStatus>) -> Option<Self> {
+        let statuses = Vec::from_iter(statuses);
         // A left-out replica starts with the initial members minus itself, so prefer other replicas
         // at the same index. Among those, only the leader knows which voters are still outgoing.
         let ranked_memberships = statuses.iter().filter_map(|status| {
@@ -71,7 +72,7 @@ impl Membership {
         });
         let (_, newest_members) = ranked_memberships.max_by_key(|(rank, _)| *rank)?;
         let member_entry = |member: &MemberStatus, is_voter| {
-            let member_reports = statuses.iter().filter_map(NodeStatus::members);
+            let member_reports = statuses.iter().filter_map(|status| status.members());
             let member_reports = member_reports
                 .filter_map(|members| members.all().find(|other| other.node == member.node));
             let info = MemberInfo {
@@ -94,9 +95,17 @@ impl Membership {
             members: learners
                 .chain(voters.map(|member| member_entry(member, true)))
                 .collect(),
-            left_out: statuses.iter().filter_map(node_if_left_out).collect(),
+            left_out: statuses
+                .iter()
+                .copied()
+                .filter_map(node_if_left_out)
+                .collect(),
             is_settled: newest_members.settled,
-            leaders: statuses.iter().filter_map(NodeStatus::leader).collect(),
+            leaders: statuses
+                .iter()
+                .copied()
+                .filter_map(NodeStatus::leader)
+                .collect(),
         })
     }
 }
@@ -220,24 +229,18 @@ impl Survey {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use crate::status::tests::replica_status;
+    use serde_json::json;
     use std::cell::RefCell;
-
-    /// Completes the status of a replica.
-    pub(in crate::membership) fn parse_status(mut status: Value) -> NodeStatus {
-        status["algorithm"] = "raft".into();
-        status["node"] = status["node"].as_u64().unwrap_or(99).into();
-        serde_json::from_value(status).unwrap()
-    }
 
     #[test]
     fn an_initial_member_has_a_disk_only_if_all_records_agree() {
         let has_disk = |recorded_disks: [Option<&str>; 2]| {
             let statuses = recorded_disks.map(|disk| {
                 let voter = json!({ "node": 1, "bootstrap_disk": disk });
-                parse_status(json!({ "members": { "index": 0, "voters": [voter] } }))
+                replica_status(&json!({ "members": { "index": 0, "voters": [voter] } }))
             });
             Membership::newest(&statuses).unwrap().members[&NodeId(1)].has_disk(DiskId(7))
         };
@@ -249,8 +252,8 @@ pub(super) mod tests {
     fn an_unlisted_replica_without_a_leader_is_left_out() {
         let status = |leader: Option<u16>, voters: &[u16]| {
             let voters: Vec<_> = voters.iter().map(|node| json!({ "node": node })).collect();
-            parse_status(
-                json!({ "node": 3, "leader": leader, "members": { "index": 0, "voters": voters } }),
+            replica_status(
+                &json!({ "node": 3, "leader": leader, "members": { "index": 0, "voters": voters } }),
             )
         };
         assert_eq!(node_if_left_out(&status(None, &[1, 2])), Some(NodeId(3)));
@@ -264,7 +267,8 @@ pub(super) mod tests {
             None,
             "it catches up"
         );
-        let starting_status = parse_status(json!({ "node": 3, "leader": null, "members": null }));
+        let starting_status =
+            replica_status(&json!({ "node": 3, "leader": null, "members": null }));
         assert_eq!(
             node_if_left_out(&starting_status),
             None,
@@ -286,8 +290,8 @@ pub(super) mod tests {
             let is_first_query = queried_nodes.borrow_mut().insert(node);
             std::future::ready(match is_first_query || node == NodeId(2) {
                 true => Err(CallError::Timeout),
-                false => Ok(parse_status(
-                    json!({ "members": { "index": 7, "voters": [{ "node": 3 }] } }),
+                false => Ok(replica_status(
+                    &json!({ "members": { "index": 7, "voters": [{ "node": 3 }] } }),
                 )),
             })
         };
@@ -310,8 +314,8 @@ pub(super) mod tests {
             move |_| {
                 std::future::ready(match started_at.elapsed() < delay {
                     true => Err(CallError::Denied("no replica of this group".into())),
-                    false => Ok(parse_status(
-                        json!({ "members": { "index": 7, "voters": [{ "node": 1 }] } }),
+                    false => Ok(replica_status(
+                        &json!({ "members": { "index": 7, "voters": [{ "node": 1 }] } }),
                     )),
                 })
             }
@@ -342,8 +346,8 @@ pub(super) mod tests {
                 std::future::ready(match node.0 {
                     1 => Err(CallError::Denied("no replica of this group".into())),
                     2 => Err(CallError::Timeout),
-                    _ => Ok(parse_status(
-                        json!({ "members": { "index": group, "voters": [{ "node": 3 }] } }),
+                    _ => Ok(replica_status(
+                        &json!({ "members": { "index": group, "voters": [{ "node": 3 }] } }),
                     )),
                 })
             };

@@ -60,11 +60,14 @@ impl Nodes {
                 let mut rounds = Vec::new();
                 for group in group_ids(group_count) {
                     // A slow leader may not respond, but the other nodes know the rounds.
-                    let Ok(text) = operator.group(group).inspect(node, TRANSFER_TIMEOUT).await
+                    let Ok(status) = operator.group(group).status(node, TRANSFER_TIMEOUT).await
                     else {
                         break;
                     };
-                    rounds.extend(parse_election_round(&text).map(|round| (group, round)));
+                    let round = status
+                        .log()
+                        .and_then(|log| parse_election_round(&log.epoch));
+                    rounds.extend(round.map(|round| (group, round)));
                 }
                 rounds
             });
@@ -151,9 +154,7 @@ pub(crate) fn misplaced_leader_warning(leader: Option<NodeId>) -> Option<String>
 }
 
 /// The round in the epoch of a node's log: a term of Raft, or the first number of a ballot.
-fn parse_election_round(inspection: &str) -> Option<u64> {
-    let status: serde_json::Value = serde_json::from_str(inspection).ok()?;
-    let epoch = status["log"]["epoch"].as_str()?;
+fn parse_election_round(epoch: &str) -> Option<u64> {
     let digits = epoch
         .split(|character: char| !character.is_ascii_digit())
         .next();
@@ -167,10 +168,9 @@ mod tests {
     #[test]
     fn election_round_is_parsed_from_a_term_or_ballot() {
         for (epoch, expected) in [("12", Some(12)), ("7.2", Some(7)), ("7.2.3", Some(7))] {
-            let text = serde_json::json!({ "log": { "epoch": epoch } }).to_string();
-            assert_eq!(parse_election_round(&text), expected, "{epoch}");
+            assert_eq!(parse_election_round(epoch), expected, "{epoch}");
         }
-        assert_eq!(parse_election_round(r#"{ "log": null }"#), None);
+        assert_eq!(parse_election_round(""), None);
     }
 
     #[test]

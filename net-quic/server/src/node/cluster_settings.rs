@@ -5,8 +5,7 @@ use super::config::Config;
 use crate::exit_status::refusal;
 use consensus_core::{Boot, Members, NodeId, runtime::Runnable, service::Service as _};
 use consensus_node_core::{placement::PlacedVisitor, registry::Registry};
-use net_quic::{Client, node};
-use serde_json::Value;
+use net_quic::{Client, node, status::NodeStatus};
 use std::{collections::BTreeMap, path::Path, time::Duration};
 use tokio::task::JoinSet;
 
@@ -115,10 +114,7 @@ async fn check_against_nodes(
     let mut requests = JoinSet::new();
     for node in client.nodes() {
         let client = client.clone();
-        requests.spawn(async move {
-            let status_json = client.inspect(node, REPLY_TIMEOUT).await.ok()?;
-            Some((node, serde_json::from_str::<Value>(&status_json).ok()?))
-        });
+        requests.spawn(async move { Some((node, client.status(node, REPLY_TIMEOUT).await.ok()?)) });
     }
     let mut comparison = ReplyComparison::new(requests.len());
     while let Some(reply) = requests.join_next().await {
@@ -164,10 +160,10 @@ impl ReplyComparison {
     }
 
     /// Adds a node's status. Returns whether the other nodes need not be waited for.
-    fn add(&mut self, node: NodeId, status: &Value, expected: &SettingValues) -> bool {
+    fn add(&mut self, node: NodeId, status: &NodeStatus, expected: &SettingValues) -> bool {
         let difference = expected.iter().find_map(|(name, local_value)| {
-            let remote_value = status["settings"][name].as_str();
-            let remote_value = remote_value.filter(|remote_value| remote_value != local_value)?;
+            let remote_value = status.settings.as_ref()?.get(name);
+            let remote_value = remote_value.filter(|remote_value| *remote_value != local_value)?;
             if APPLICATION_SETTINGS.contains(&name.as_str()) {
                 self.other_application = Some(remote_value.to_owned());
             }
@@ -182,9 +178,10 @@ impl ReplyComparison {
         }
         self.compatible_count += 1;
         // A file may list nodes that were removed long ago, so that no majority of them replies.
-        let array_len = |field: &str| status[field].as_array().map(Vec::len);
-        let agrees_with_peers =
-            array_len("settings_differ") == Some(0) && array_len("connected") > Some(0);
+        // An earlier release reports no settings, and does not compare them with its peers.
+        let agrees_with_peers = status.settings.is_some()
+            && status.settings_differ.is_empty()
+            && !status.connected.is_empty();
         agrees_with_peers || 2 * self.compatible_count > self.node_count
     }
 
@@ -197,15 +194,17 @@ impl ReplyComparison {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     /// How many of three nodes' replies are needed, and the result for a file with `groups = 4`.
     fn outcome(replies: &[&Value]) -> (usize, Option<String>) {
         let expected = [(GROUPS_SETTING.to_owned(), "4".to_owned())].into();
         let mut comparison = ReplyComparison::new(3);
         let mut replies = (1..).map(NodeId).zip(replies);
-        let deciding_position =
-            replies.position(|(node, status)| comparison.add(node, status, &expected));
+        let deciding_position = replies.position(|(node, &status)| {
+            let status = serde_json::from_value(status.clone()).expect("it is valid");
+            comparison.add(node, &status, &expected)
+        });
         (
             deciding_position.map_or(3, |deciding_position| deciding_position + 1),
             comparison.difference(),
@@ -214,8 +213,9 @@ mod tests {
 
     #[test]
     fn a_file_is_compared_with_the_majority_of_the_nodes() {
-        let status = |groups: &str, differences: &[&str]| json!({"settings": {"groups": groups}, "settings_differ": differences, "connected": [9]});
-        let (healthy_status, older_release) = (status("4", &[]), json!({"connected": [9]}));
+        let status = |groups: &str, differences: &[&str]| json!({"node": 1, "settings": {"groups": groups}, "settings_differ": differences, "connected": [9]});
+        let (healthy_status, older_release) =
+            (status("4", &[]), json!({"node": 1, "connected": [9]}));
         let (same_groups, other_groups) = (status("4", &["…"]), status("3", &["…"]));
         assert_eq!(outcome(&[&healthy_status]), (1, None));
         assert_eq!(outcome(&[&older_release, &older_release]), (2, None));

@@ -177,15 +177,14 @@ pub fn answer(error: &anyhow::Error) -> Option<ManageError> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::membership::newest_membership, *};
+    use super::{super::membership::tests::membership, *};
     use serde_json::json;
 
     #[test]
     fn the_reason_for_an_impossible_transfer_is_named() {
-        let status = json!({ "node": 1, "algorithm": "raft", "members": {
-            "index": 9, "voters": [{ "node": 1 }], "learners": [{ "node": 2 }],
-        } });
-        let membership = newest_membership([&status]).expect("it has members");
+        let membership = membership(
+            json!({ "index": 9, "voters": [{ "node": 1 }], "learners": [{ "node": 2 }] }),
+        );
         let obstacle_for =
             |node| leadership_obstacle(&membership, NodeId(node)).unwrap_or_default();
         assert_eq!(obstacle_for(5), "node 5 is not a member");

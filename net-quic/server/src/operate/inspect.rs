@@ -1,7 +1,7 @@
 //! `consensus-node inspect`: shows every node of a running cluster.
 
 use super::{
-    membership::{StatusResult, newest_membership, parse_status, request_status, request_statuses},
+    membership::{FullStatus, request_full_statuses, request_status},
     reach,
 };
 use crate::{
@@ -10,13 +10,18 @@ use crate::{
 };
 use comfy_table::{Table, presets};
 use consensus_core::{GroupId, NodeId};
-use net_quic::{Client, HostAddress, membership::Membership};
+use net_quic::{CallError, Client, HostAddress, membership::Membership, status::NodeStatus};
 use serde_json::{Map, Value};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 use tokio::task::JoinSet;
 
 /// The age of a pending write at which a node stops being ready.
 const DISK_HANGS_AFTER_SECONDS: u64 = 5;
+
+/// The table's cell for a value that a node does not report.
+const NOT_REPORTED: &str = "-";
+
+type Responses = BTreeMap<NodeId, Result<FullStatus, CallError>>;
 
 /// Runs `inspect`.
 ///
@@ -25,7 +30,7 @@ const DISK_HANGS_AFTER_SECONDS: u64 = 5;
 pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
     let (statuses, members) = reach::run(async {
         let client = reach::client_to(&flags.nodes)?;
-        let mut statuses = request_statuses(&client, client.nodes()).await;
+        let mut statuses = request_full_statuses(&client, client.nodes()).await;
         // The file lists only the initial members. Learn of later ones from the nodes that
         // responded.
         let mut added_nodes = Vec::new();
@@ -37,11 +42,11 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
                 added_nodes.push(node);
             }
         }
-        statuses.extend(request_statuses(&client, added_nodes).await);
+        statuses.extend(request_full_statuses(&client, added_nodes).await);
         let members = fetch_members(&client, &statuses).await;
         Ok((statuses, members))
     })?;
-    let leaderless_message = leaderless_problem(statuses.values().flatten());
+    let leaderless_message = leaderless_problem(typed_statuses(&statuses));
     let (mut json_statuses, mut response_count, mut is_healthy) =
         (Map::new(), 0, leaderless_message.is_none());
     let mut table = Table::new();
@@ -59,10 +64,13 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
     ]);
     for (node, response) in statuses {
         let status = match response {
-            Ok(status) => {
+            Ok(FullStatus { typed, mut json }) => {
                 response_count += 1;
-                table.add_row(table_row(&status, members.problem(node)));
-                with_votes_field(status, members.is_voter(node))
+                table.add_row(table_row(&typed, members.problem(node)));
+                if let Some(is_voter) = votes_field(&typed, members.is_voter(node)) {
+                    json["votes"] = is_voter.into();
+                }
+                json
             }
             // An initial member that was removed and stopped.
             Err(_) if members.excludes(node) => continue,
@@ -86,6 +94,10 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
         crate::output::showln!("{table}");
     }
     Ok(if is_healthy { DONE } else { FAILED })
+}
+
+fn typed_statuses(responses: &Responses) -> impl Iterator<Item = &NodeStatus> {
+    responses.values().flatten().map(|status| &status.typed)
 }
 
 /// The members of the group, or of all groups together.
@@ -178,14 +190,10 @@ impl Members {
     }
 }
 
-async fn fetch_members(client: &Client, statuses: &BTreeMap<NodeId, StatusResult>) -> Members {
+async fn fetch_members(client: &Client, statuses: &Responses) -> Members {
     let mut groups = BTreeMap::<GroupId, GroupHosts>::new();
-    for (node, node_status) in statuses {
-        let host = node_status
-            .as_ref()
-            .ok()
-            .and_then(|status| parse_status(status)?.host);
-        for group_status in host.into_iter().flat_map(|host| host.groups) {
+    for (node, response) in statuses {
+        for group_status in response.iter().flat_map(|status| status.typed.groups()) {
             let (hosts, reported_leader) = (
                 groups.entry(GroupId(group_status.group)).or_default(),
                 group_status.leader,
@@ -201,7 +209,7 @@ async fn fetch_members(client: &Client, statuses: &BTreeMap<NodeId, StatusResult
     }
     let mut memberships = vec![];
     let is_complete = if groups.is_empty() {
-        memberships.extend(newest_membership(statuses.values().flatten()));
+        memberships.extend(Membership::newest(typed_statuses(statuses)));
         !memberships.is_empty()
     } else {
         // There may be thousands of groups, so query them concurrently.
@@ -237,14 +245,11 @@ impl GroupHosts {
     async fn fetch_membership(&self, group_client: &Client) -> (Option<Membership>, bool) {
         if let Some(leader) = self.leader
             && let Some(mut membership) =
-                newest_membership(&request_status(group_client, leader).await)
+                Membership::newest(&request_status(group_client, leader).await)
         {
             for node in &self.leaderless_nodes {
                 let status = request_status(group_client, *node).await;
-                let is_left_out = status
-                    .iter()
-                    .filter_map(parse_status)
-                    .any(|status| status.is_left_out());
+                let is_left_out = status.is_ok_and(|status| status.is_left_out());
                 membership.left_out.extend(is_left_out.then_some(*node));
             }
             return (Some(membership), true);
@@ -253,22 +258,23 @@ impl GroupHosts {
         for node in &self.replica_nodes {
             statuses.extend(request_status(group_client, *node).await);
         }
-        (newest_membership(&statuses), false)
+        (Membership::newest(&statuses), false)
     }
 }
 
 /// Reports groups for which no responding node knows a leader. Protocols without a log need no
 /// leader.
-fn leaderless_problem<'a>(statuses: impl Iterator<Item = &'a Value>) -> Option<String> {
+fn leaderless_problem<'a>(statuses: impl Iterator<Item = &'a NodeStatus>) -> Option<String> {
     let mut has_leader = BTreeMap::<_, bool>::new();
     for status in statuses {
-        let hosted_groups = status["groups"].as_array().into_iter().flatten();
-        let hosted_groups = hosted_groups.filter(|group_status| group_status["state"] != "stopped");
-        let single_group = Some(status).filter(|status| !status["log"].is_null());
-        for group_status in hosted_groups.chain(single_group) {
-            *has_leader
-                .entry(group_status["group"].as_u64())
-                .or_default() |= group_status["leader"].is_u64();
+        for group_status in status.groups() {
+            if group_status.state != "stopped" {
+                *has_leader.entry(Some(group_status.group)).or_default() |=
+                    group_status.leader.is_some();
+            }
+        }
+        if status.log().is_some() {
+            *has_leader.entry(None).or_default() |= status.leader().is_some();
         }
     }
     let leaderless_count = has_leader.values().filter(|is_known| !**is_known).count();
@@ -281,77 +287,80 @@ fn leaderless_problem<'a>(statuses: impl Iterator<Item = &'a Value>) -> Option<S
     }
 }
 
-/// A node's status for `--json`, with a field that says whether it votes.
-fn with_votes_field(mut status: Value, is_voter: Option<bool>) -> Value {
+/// The field of `--json` that says whether a node votes. `None` if that is unknown.
+fn votes_field(status: &NodeStatus, is_voter: Option<bool>) -> Option<bool> {
     // Until the node has read its log, it is unknown whether the group has readmitted its disk.
-    let is_log_unread = status["members"].is_null() && !status["log"].is_null();
-    let is_voter = is_voter.filter(|is_voter| !(*is_voter && is_log_unread));
-    if let (Some(fields), Some(is_voter)) = (status.as_object_mut(), is_voter) {
-        fields.insert("votes".to_owned(), is_voter.into());
-    }
-    status
+    let is_log_unread = status.members().is_none() && status.log().is_some();
+    is_voter.filter(|is_voter| !(*is_voter && is_log_unread))
 }
 
-fn table_row(status: &Value, problem: Option<String>) -> [String; 9] {
-    let log_field = |name: &str| match &status["log"][name] {
-        Value::Null => "-".to_owned(),
-        Value::String(text) => text.clone(),
-        value => value.to_string(),
+fn table_row(status: &NodeStatus, problem: Option<String>) -> [String; 9] {
+    let [mut role, epoch, last, committed, applied] = match status.log() {
+        Some(log) => [
+            log.role.clone(),
+            log.epoch.clone(),
+            log.last.to_string(),
+            log.commit.to_string(),
+            log.applied.to_string(),
+        ],
+        None => [NOT_REPORTED; 5].map(str::to_owned),
     };
     // A node with several groups has a role in each.
-    let groups = status["groups"].as_array();
-    let leadership_summary = groups.map(|groups| {
-        let led_groups = groups
+    if let Some(host) = &status.host {
+        let led_groups = host
+            .groups
             .iter()
-            .filter(|group| group["leader"] == status["node"]);
-        format!("leads {} of {}", led_groups.count(), groups.len())
-    });
-    let connection_count = status["connected"].as_array().map_or(0, Vec::len);
-    let certificate_days_left = status["certificate_expires_seconds"]
-        .as_u64()
-        .unwrap_or_default()
-        / (24 * 3600);
-    let disk_problem = (status["disk_full"] == true).then(|| "disk full".to_owned());
-    let disk_wait = status["counts"]["disk_waiting_ns"]
-        .as_u64()
-        .map(std::time::Duration::from_nanos);
-    let hang_duration =
-        disk_wait.filter(|disk_wait| disk_wait.as_secs() >= DISK_HANGS_AFTER_SECONDS);
-    let disk_problem = disk_problem
-        .or(hang_duration.map(|disk_wait| format!("disk hangs for {} s", disk_wait.as_secs())));
-    let array_items = |field: &str| status[field].as_array().into_iter().flatten();
-    let differences =
-        array_items("settings_differ").filter_map(|text| Some(text.as_str()?.to_owned()));
-    let bootstrap_notes =
-        array_items("bootstrap_awaits").map(|node| format!("blank disk, waits for node {node}"));
-    let problems = disk_problem
+            .filter(|group| group.leader == Some(status.node));
+        role = format!("leads {} of {}", led_groups.count(), host.groups.len());
+    }
+    let certificate_validity = match status.certificate_expires_seconds {
+        Some(seconds) => format!("{} days", seconds / (24 * 3600)),
+        None => NOT_REPORTED.to_owned(),
+    };
+    let awaited_nodes = status.bootstrap_awaits.iter();
+    let problems: Vec<_> = disk_problem(status)
         .into_iter()
-        .chain(differences)
-        .chain(bootstrap_notes);
-    let problems: Vec<_> = problems.chain(problem).collect();
+        .chain(status.settings_differ.iter().cloned())
+        .chain(awaited_nodes.map(|node| format!("blank disk, waits for node {node}")))
+        .chain(problem)
+        .collect();
     [
-        status["node"].to_string(),
-        leadership_summary.unwrap_or_else(|| log_field("role")),
-        log_field("epoch"),
-        log_field("last"),
-        log_field("commit"),
-        log_field("applied"),
-        connection_count.to_string(),
-        format!("{certificate_days_left} days"),
+        status.node.to_string(),
+        role,
+        epoch,
+        last,
+        committed,
+        applied,
+        status.connected.len().to_string(),
+        certificate_validity,
         problems.join("; "),
     ]
 }
 
+fn disk_problem(status: &NodeStatus) -> Option<String> {
+    if status.disk_full == Some(true) {
+        return Some("disk full".to_owned());
+    }
+    let wait_seconds = Duration::from_nanos(*status.counts.get("disk_waiting_ns")?).as_secs();
+    (wait_seconds >= DISK_HANGS_AFTER_SECONDS).then(|| format!("disk hangs for {wait_seconds} s"))
+}
+
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{
+        super::membership::tests::{log_field, membership, replica_status},
+        *,
+    };
     use serde_json::json;
 
     fn membership_with(learners: &Value) -> Membership {
-        let status = json!({ "node": 1, "algorithm": "raft", "members": {
-            "index": 9, "voters": [{ "node": 1 }, { "node": 2 }], "learners": learners,
-        } });
-        newest_membership([&status]).expect("it has members")
+        membership(
+            json!({ "index": 9, "voters": [{ "node": 1 }, { "node": 2 }], "learners": learners }),
+        )
+    }
+
+    fn host_status(groups: &[Value]) -> NodeStatus {
+        serde_json::from_value(json!({ "node": 1, "groups": groups })).expect("it is valid")
     }
 
     /// This happens after `members --add` without `--promote`, and after an interrupted `--rejoin`:
@@ -363,13 +372,15 @@ mod tests {
         let problem = single_group.problem(NodeId(4)).unwrap_or_default();
         assert_eq!(problem, "does not vote: members --promote 4");
         let hung_disk = json!({ "counts": { "disk_waiting_ns": 56_000_000_000_u64 } });
-        assert_eq!(table_row(&hung_disk, None)[8], "disk hangs for 56 s");
-        let follower = json!({ "node": 4, "log": { "role": "follower" }, "disk_full": true });
+        let row = table_row(&replica_status(hung_disk), None);
+        assert_eq!(row[7..], [NOT_REPORTED, "disk hangs for 56 s"]);
+        let follower =
+            replica_status(json!({ "log": log_field("follower", &[]), "disk_full": true }));
         let row = table_row(&follower, Some(problem));
         assert!(row[8].starts_with("disk full; does not vote"), "{row:?}");
         assert_eq!(
-            with_votes_field(follower, single_group.is_voter(NodeId(4)))["votes"],
-            false
+            votes_field(&follower, single_group.is_voter(NodeId(4))),
+            Some(false)
         );
         assert_eq!(
             (
@@ -378,17 +389,12 @@ mod tests {
             ),
             (None, Some(true))
         );
-        let votes_field = |status: Value| {
-            with_votes_field(status, single_group.is_voter(NodeId(1)))["votes"].take()
-        };
-        let starting_node = json!({ "node": 1, "log": { "role": "follower" }, "members": null });
         assert_eq!(
-            votes_field(starting_node),
-            Value::Null,
-            "its disk may be another one"
+            votes_field(&follower, Some(true)),
+            None,
+            "it has not read its members, and its disk may be another one"
         );
-        let host_status = json!({ "node": 1, "log": null, "groups": [] });
-        assert_eq!(votes_field(host_status), true);
+        assert_eq!(votes_field(&host_status(&[]), Some(true)), Some(true));
 
         let two_groups = Members::of(
             vec![
@@ -405,10 +411,9 @@ mod tests {
         assert_eq!(Members::of(vec![], false).is_voter(NodeId(4)), None);
 
         // `--rejoin` was interrupted before the second group, which still lists the lost disk.
-        let first_group = json!({ "node": 1, "algorithm": "raft", "members": {
-            "index": 12, "voters": [{ "node": 1 }], "learners": [{ "node": 2 }],
-        } });
-        let first_group = newest_membership([&first_group]).expect("it has members");
+        let first_group = membership(
+            json!({ "index": 12, "voters": [{ "node": 1 }], "learners": [{ "node": 2 }] }),
+        );
         let mut second_group = membership_with(&without_node_4);
         second_group.left_out.extend([NodeId(2)]);
         let with_rejoining_node = Members::of(vec![first_group, second_group], true);
@@ -422,9 +427,11 @@ mod tests {
 
     #[test]
     fn a_cluster_without_a_leader_is_unhealthy() {
-        let status_with_leader = |leader: Option<u16>| json!({ "log": {}, "leader": leader });
+        let status_with_leader = |leader: Option<u16>| {
+            replica_status(json!({ "log": log_field("follower", &[]), "leader": leader }))
+        };
         let problem_for =
-            |statuses: &[Value]| leaderless_problem(statuses.iter()).unwrap_or_default();
+            |statuses: &[NodeStatus]| leaderless_problem(statuses.iter()).unwrap_or_default();
         assert_eq!(
             problem_for(&[status_with_leader(None), status_with_leader(None)]),
             "no node leads"
@@ -434,12 +441,12 @@ mod tests {
             ""
         );
         assert_eq!(
-            problem_for(&[json!({ "log": null, "leader": null })]),
+            problem_for(&[replica_status(json!({ "log": null, "leader": null }))]),
             "",
             "Paxos"
         );
         let group = |group: u32, leader: Option<u16>| json!({ "group": group, "leader": leader });
-        let host_status = json!({ "groups": [group(1, Some(1)), group(2, None)] });
-        assert_eq!(problem_for(&[host_status]), "no node leads 1 of 2 groups");
+        let host = host_status(&[group(1, Some(1)), group(2, None)]);
+        assert_eq!(problem_for(&[host]), "no node leads 1 of 2 groups");
     }
 }

@@ -13,8 +13,8 @@ use crate::{
     progress::{Activity, group_progress_reporter},
 };
 use consensus_core::{GroupId, Index, NodeId, runtime::ManageError};
+use net_quic::status::NodeStatus;
 use net_quic::{Client, membership::ChangeOptions};
-use serde_json::Value;
 use std::{convert::Infallible, time::Duration};
 
 /// Timeout for a change in one group, allowing for an election.
@@ -167,24 +167,24 @@ async fn report_catch_up(client: &Client, groups: &[GroupId], node: NodeId) -> I
 }
 
 /// Describes the progress of `node` according to the leader's status.
-fn describe_catch_up<'a>(mut statuses: impl Iterator<Item = &'a Value>, node: NodeId) -> String {
-    let Some(leader_status) = statuses.find(|status| status["log"]["role"] == "leader") else {
+fn describe_catch_up<'a>(statuses: impl Iterator<Item = &'a NodeStatus>, node: NodeId) -> String {
+    let mut replicas = statuses.filter_map(|status| status.replica.as_ref().zip(status.log()));
+    let Some((leader, log)) = replicas.find(|(_, log)| log.is_leader()) else {
         return "waiting for a leader".to_owned();
     };
-    let find_node_entry =
-        |list: &'a Value, key: &str| list.as_array()?.iter().find(|item| item[key] == node.0);
-    let transfer = find_node_entry(&leader_status["snapshots"]["sending"], "peer");
-    match (
-        transfer,
-        find_node_entry(&leader_status["log"]["peers"], "node"),
-    ) {
-        (Some(transfer), _) => {
-            let (sent_bytes, snapshot_bytes) = (&transfer["bytes"], &transfer["size"]);
-            format!("node {node} has received {sent_bytes} of {snapshot_bytes} bytes of a snapshot")
-        }
-        (None, Some(peer)) if peer["active"] == true => {
-            let (matched_index, last_index) = (&peer["matched"], &leader_status["log"]["last"]);
-            format!("node {node} has {matched_index} of {last_index} entries")
+    let mut transfers = leader
+        .snapshots
+        .iter()
+        .flat_map(|snapshots| &snapshots.sending);
+    if let Some(transfer) = transfers.find(|transfer| transfer.peer == node.0) {
+        let (sent_bytes, snapshot_bytes) = (transfer.bytes, transfer.size);
+        return format!(
+            "node {node} has received {sent_bytes} of {snapshot_bytes} bytes of a snapshot"
+        );
+    }
+    match log.peers.iter().find(|peer| peer.node == node.0) {
+        Some(peer) if peer.active == Some(true) => {
+            format!("node {node} has {} of {} entries", peer.matched, log.last)
         }
         _ => format!("node {node} does not respond to the leader"),
     }
@@ -259,18 +259,23 @@ fn target_groups(config: &Config, flags: &MembersFlags) -> anyhow::Result<Vec<Gr
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{
+        super::membership::tests::{log_field, replica_status},
+        *,
+    };
     use serde_json::json;
 
     #[test]
     fn a_promotion_reports_how_far_the_node_has_caught_up() {
-        let peer =
-            |node: u16, active: bool| json!({ "node": node, "matched": 7, "active": active });
+        let peer = |node: u16, active: bool| json!({ "node": node, "matched": 7, "in_flight": 0, "snapshot": false, "active": active });
         let leader = json!({
-            "log": { "role": "leader", "last": 90, "peers": [peer(2, true), peer(3, false)] },
-            "snapshots": { "sending": [{ "peer": 4, "bytes": 10, "size": 50 }] },
+            "log": log_field("leader", &[peer(2, true), peer(3, false)]),
+            "snapshots": {
+                "kept": 1, "sent": 0, "failed": 0, "received": 0,
+                "sending": [{ "peer": 4, "bytes": 10, "size": 50 }],
+            },
         });
-        let statuses = [json!({ "log": { "role": "follower" } }), leader];
+        let statuses = [json!({ "log": log_field("follower", &[]) }), leader].map(replica_status);
         let report = |node| describe_catch_up(statuses.iter(), NodeId(node));
         assert_eq!(report(2), "node 2 has 7 of 90 entries");
         assert_eq!(report(3), "node 3 does not respond to the leader");

@@ -1,7 +1,7 @@
-//! Asks nodes for their status, as the JSON that commands pass on to the operator.
+//! Asks nodes for their status.
 
 use consensus_core::NodeId;
-use net_quic::{CallError, Client, membership::Membership, status::NodeStatus};
+use net_quic::{CallError, Client, status::NodeStatus};
 use serde::Deserialize as _;
 use serde_json::Value;
 use std::{collections::BTreeMap, time::Duration};
@@ -10,13 +10,17 @@ use tokio::task::JoinSet;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A node's status, or the error from requesting it.
-pub(super) type StatusResult = Result<Value, CallError>;
+pub(super) type StatusResult = Result<NodeStatus, CallError>;
+
+/// A status with the JSON that the node sent, to which a later release may have added fields.
+pub(super) struct FullStatus {
+    pub(super) typed: NodeStatus,
+    pub(super) json: Value,
+}
 
 /// Requests a node's status, or that of its replica if `client` addresses one of several groups.
 pub(super) async fn request_status(client: &Client, node: NodeId) -> StatusResult {
-    let text = client.inspect(node, STATUS_TIMEOUT).await?;
-    let status = serde_json::from_str(&text);
-    status.map_err(|error| CallError::Denied(format!("cannot parse the status: {error}")))
+    client.status(node, STATUS_TIMEOUT).await
 }
 
 /// Like [`request_status`], for several nodes.
@@ -31,11 +35,30 @@ pub(super) async fn request_statuses(
     request_concurrently(nodes, fetch_status).await
 }
 
+/// Like [`request_statuses`], for a command that passes the JSON on to the operator.
+pub(super) async fn request_full_statuses(
+    client: &Client,
+    nodes: impl IntoIterator<Item = NodeId>,
+) -> BTreeMap<NodeId, Result<FullStatus, CallError>> {
+    let parse = |text: String| {
+        let json: Value = serde_json::from_str(&text)?;
+        NodeStatus::deserialize(&json).map(|typed| FullStatus { typed, json })
+    };
+    let fetch_status = |node| {
+        let client = client.clone();
+        async move {
+            parse(client.inspect(node, STATUS_TIMEOUT).await?)
+                .map_err(|error| CallError::Denied(format!("cannot parse the status: {error}")))
+        }
+    };
+    request_concurrently(nodes, fetch_status).await
+}
+
 /// Asks all nodes concurrently. Sequentially, each node that is down would add a full timeout.
-async fn request_concurrently<F: Future<Output = StatusResult> + Send + 'static>(
+async fn request_concurrently<F: Future<Output: Send> + Send + 'static>(
     nodes: impl IntoIterator<Item = NodeId>,
     fetch_status: impl Fn(NodeId) -> F,
-) -> BTreeMap<NodeId, StatusResult> {
+) -> BTreeMap<NodeId, F::Output> {
     let mut requests = JoinSet::new();
     for node in nodes {
         let response = fetch_status(node);
@@ -55,7 +78,7 @@ pub(super) async fn diagnose_missing_leader(group_client: &Client) -> String {
 fn missing_leader_reason(responses: &[StatusResult]) -> String {
     let is_running =
         |response: &StatusResult| matches!(response, Ok(_) | Err(CallError::Denied(_)));
-    let mut statuses = responses.iter().flatten().filter_map(parse_status);
+    let mut statuses = responses.iter().flatten();
     let reason = match () {
         () if !responses.iter().any(is_running) => "no node answers",
         () if statuses.any(|status| status.leader().is_some()) => "the leader does not respond",
@@ -71,25 +94,32 @@ fn missing_leader_reason(responses: &[StatusResult]) -> String {
     }
 }
 
-/// The typed form of a status.
-pub(super) fn parse_status(status: &Value) -> Option<NodeStatus> {
-    NodeStatus::deserialize(status).ok()
-}
-
-/// The newest membership in these statuses, if they have any.
-pub(super) fn newest_membership<'a>(
-    statuses: impl IntoIterator<Item = &'a Value>,
-) -> Option<Membership> {
-    Membership::newest(&Vec::from_iter(
-        statuses.into_iter().filter_map(parse_status),
-    ))
-}
-
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+    use net_quic::membership::Membership;
     use serde_json::json;
     use tokio::time::{Instant, sleep};
+
+    /// The status of node 1, a Raft replica, with these fields.
+    pub(crate) fn replica_status(mut fields: Value) -> NodeStatus {
+        (fields["node"], fields["algorithm"]) = (1.into(), "raft".into());
+        serde_json::from_value(fields).expect("the fields are valid")
+    }
+
+    /// The field `log` of a replica with 90 entries.
+    pub(crate) fn log_field(role: &str, peers: &[Value]) -> Value {
+        json!({
+            "role": role, "epoch": "1", "last": 90, "commit": 90, "applied": 90,
+            "base": 0, "bytes": 0, "peers": peers,
+        })
+    }
+
+    /// The membership of a replica whose status has this field `members`.
+    pub(crate) fn membership(members: Value) -> Membership {
+        let status = replica_status(json!({ "members": members }));
+        Membership::newest([&status]).expect("it has members")
+    }
 
     /// `inspect` is needed most when several nodes are down.
     #[tokio::test(start_paused = true)]
@@ -97,7 +127,7 @@ mod tests {
         let started_at = Instant::now();
         let time_out = |_| async {
             sleep(STATUS_TIMEOUT).await;
-            Err(CallError::Timeout)
+            StatusResult::Err(CallError::Timeout)
         };
         let responses = request_concurrently((1..=4).map(NodeId), time_out).await;
         assert_eq!(responses.len(), 4);
@@ -109,7 +139,7 @@ mod tests {
     fn errors_distinguish_unreachable_nodes_from_a_missing_leader() {
         let timed_out = || Err(CallError::Timeout);
         let status_with_leader =
-            |leader: Option<u16>| Ok(json!({ "node": 1, "algorithm": "raft", "leader": leader }));
+            |leader: Option<u16>| Ok(replica_status(json!({ "leader": leader })));
         assert_eq!(
             missing_leader_reason(&[timed_out(), timed_out()]),
             "no node answers"

@@ -353,7 +353,7 @@ fn render_config(
 
 #[cfg(test)]
 mod tests {
-    use super::{super::membership::newest_membership, *};
+    use super::{super::membership::tests::membership, *};
     use net_quic::ClusterDir;
     use serde_json::json;
     use std::os::unix::fs::symlink;
@@ -419,8 +419,9 @@ mod tests {
         let authority = ClusterCa::load(&directory).expect("it was made");
         let [host, other_host] = ["db4:4700", "db5:4700"].map(|host| host.parse().expect("a name"));
         let memberships_at = |index: u64| {
-            let status = json!({ "node": 1, "algorithm": "raft", "members": { "index": index, "voters": [{ "node": 1 }] } });
-            [newest_membership([&status]).expect("it has members")]
+            [membership(
+                json!({ "index": index, "voters": [{ "node": 1 }] }),
+            )]
         };
         let first_attempt_key = attempt_key(&host, &memberships_at(7));
         let new_node = NewNode::new(NodeId(4), &directory);
@@ -446,12 +447,11 @@ mod tests {
     fn addresses_of_initial_members_come_from_the_file_and_others_from_the_log() {
         let config = config();
         // Node 2 was removed. Node 3 has rejoined and then moved. Node 4 was added.
-        let status = json!({ "node": 1, "algorithm": "raft", "members": { "index": 9, "voters": [
+        let memberships = [membership(json!({ "index": 9, "voters": [
             { "node": 1, "disk": null, "address": null },
             { "node": 3, "disk": "07", "address": "10.0.0.3:1" },
             { "node": 4, "disk": "08", "address": "10.0.0.4:1" },
-        ] } });
-        let memberships = [newest_membership([&status]).expect("it has members")];
+        ] }))];
         let node_at = |host: &str| {
             let host = host.parse().expect("it can be reached");
             let mut matches = members_at_address(&host, &config, &memberships);

@@ -133,8 +133,7 @@ pub(super) async fn service_group(
             continue;
         };
         // Only a host without the default group 0 lists its groups.
-        let groups = status["groups"].as_array();
-        return match groups.is_some_and(|groups| !groups.is_empty()) {
+        return match !status.groups().is_empty() {
             true => Err(refusal(
                 "the nodes have several groups, which `inspect --json` lists: name one, such as --group 1",
             )),

@@ -9,7 +9,7 @@ use crate::{
 };
 use consensus_core::{Contract, runtime::Runnable, sharded};
 use consensus_node_core::registry::{Registry, Visitor};
-use serde_json::Value;
+use net_quic::status::NodeStatus;
 
 /// `None` if this program does not have the algorithm.
 fn contract<R: Registry>(algorithm: &str) -> Option<Contract> {
@@ -65,18 +65,16 @@ pub(crate) fn check_members<R: Registry>(flags: &MembersFlags) -> anyhow::Result
 }
 
 /// Checks `transactions` against a node's status. The error is the reason.
-pub(super) fn check_transactions<R: Registry>(status: &Value) -> Result<(), String> {
-    let algorithm = status["algorithm"].as_str().unwrap_or_default();
-    let has_groups = status["groups"]
-        .as_array()
-        .is_some_and(|groups| !groups.is_empty());
+pub(super) fn check_transactions<R: Registry>(status: &NodeStatus) -> Result<(), String> {
+    let replica = status.replica.as_ref();
+    let algorithm = replica.map_or("", |replica| &replica.algorithm);
     let reason = match contract::<R>(algorithm) {
         Some(Contract::AtomicCommit) => return Ok(()),
         Some(_) => format!("{algorithm} has no transactions"),
         None if algorithm == sharded::NAME => {
             "shards resolve their transactions whenever a majority of the nodes runs".to_owned()
         }
-        None if has_groups => "this node hosts several groups".to_owned(),
+        None if !status.groups().is_empty() => "this node hosts several groups".to_owned(),
         // A service's own protocol, such as one with a replicated coordinator.
         None => return Ok(()),
     };

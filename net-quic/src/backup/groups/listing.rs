@@ -4,10 +4,9 @@ use super::super::{
     BackupError, BackupOptions, LEADER_TIMEOUT, RESPONSE_TIMEOUT, RETRY_DELAY, shards::has_shards,
     source::UnresponsiveNodes,
 };
-use crate::{CallError, Client, transport::call::WHOLE_HOST};
+use crate::{CallError, Client, status::NodeStatus, transport::call::WHOLE_HOST};
 use consensus_core::{GroupId, NodeId};
 use futures_util::future::join_all;
-use serde_json::Value;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep};
 
@@ -22,17 +21,17 @@ enum Listing {
 }
 
 impl Listing {
-    /// `None` if the status is invalid, or the node is shutting down.
-    fn from_status(status: &str) -> Option<Self> {
-        let status: Value = serde_json::from_str(status).ok()?;
-        if let Some(groups) = status["groups"].as_array() {
-            let group_id_of =
-                |hosted_group: &Value| hosted_group["group"].as_u64()?.try_into().ok().map(GroupId);
-            let groups: Option<_> = groups.iter().map(group_id_of).collect();
-            return groups.map(Self::Groups);
+    /// `None` if the node is shutting down, and so describes neither a host nor a replica.
+    fn from_status(status: &NodeStatus) -> Option<Self> {
+        if let Some(host) = &status.host {
+            let groups = host
+                .groups
+                .iter()
+                .map(|hosted_group| GroupId(hosted_group.group));
+            return Some(Self::Groups(groups.collect()));
         }
-        Some(match status.get("settings") {
-            _ if has_shards(&status) => Self::Shards,
+        status.replica.as_ref().map(|_| match status.settings {
+            _ if has_shards(status) => Self::Shards,
             // Since the release that added this field, a host would have listed its groups.
             Some(_) => Self::Groups([GroupId::default()].into()),
             None => Self::GroupZeroOrMore,
@@ -119,11 +118,11 @@ impl Client {
     }
 
     async fn fetch_listing(&self, node: NodeId) -> Result<Listing, CallError> {
-        let status = match self.group(WHOLE_HOST).inspect(node, RESPONSE_TIMEOUT).await {
+        let status = match self.group(WHOLE_HOST).status(node, RESPONSE_TIMEOUT).await {
             // A single-group node, or an earlier release.
             Err(CallError::Denied(_)) => {
                 self.group(GroupId::default())
-                    .inspect(node, RESPONSE_TIMEOUT)
+                    .status(node, RESPONSE_TIMEOUT)
                     .await
             }
             status => status,
@@ -136,25 +135,25 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::status::tests::{host_status, replica_status};
+    use serde_json::json;
 
     #[test]
     fn a_status_that_may_hide_groups_is_not_a_list() {
         let listing_of =
             |ids: &[u32]| Some(Listing::Groups(ids.iter().copied().map(GroupId).collect()));
-        let host_status = r#"{ "groups": [{ "group": 0 }, { "group": 9, "state": "stopped" }] }"#;
-        assert_eq!(Listing::from_status(host_status), listing_of(&[0, 9]));
         assert_eq!(
-            Listing::from_status(r#"{ "settings": {} }"#),
-            listing_of(&[0])
+            Listing::from_status(&host_status(&[0, 9])),
+            listing_of(&[0, 9])
         );
-        let old_release_listing = Listing::from_status(r#"{ "version": "0.1.1" }"#);
-        assert_eq!(old_release_listing, Some(Listing::GroupZeroOrMore));
-        for invalid_status in ["", r#"{ "groups": [{ "group": 1 }, {}] }"#] {
-            assert_eq!(
-                Listing::from_status(invalid_status),
-                None,
-                "{invalid_status}"
-            );
-        }
+        let mut status = replica_status(&json!({ "settings": {} }));
+        assert_eq!(Listing::from_status(&status), listing_of(&[0]));
+        status.settings = None;
+        assert_eq!(
+            Listing::from_status(&status),
+            Some(Listing::GroupZeroOrMore)
+        );
+        status.replica = None;
+        assert_eq!(Listing::from_status(&status), None);
     }
 }

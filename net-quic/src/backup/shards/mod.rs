@@ -125,8 +125,9 @@ fn count_live_keys(page: &Page) -> u64 {
 }
 
 /// Whether a node with this status runs a sharded store.
-pub(super) fn has_shards(status: &serde_json::Value) -> bool {
-    status["algorithm"] == sharded::NAME
+pub(super) fn has_shards(status: &crate::status::NodeStatus) -> bool {
+    let replica = status.replica.as_ref();
+    replica.is_some_and(|replica| replica.algorithm == sharded::NAME)
 }
 
 /// Reads a cut page by page. Shards are read round-robin, so that none releases its cut as idle.
@@ -275,10 +276,8 @@ impl Client {
     async fn require_shards(&self) -> Result<(), BackupError> {
         let mut last_error = BackupError::ShardsUnled;
         for node in self.nodes() {
-            match self.inspect(node, RESPONSE_TIMEOUT).await {
-                Ok(status) if has_shards(&serde_json::from_str(&status).unwrap_or_default()) => {
-                    return Ok(());
-                }
+            match self.status(node, RESPONSE_TIMEOUT).await {
+                Ok(status) if has_shards(&status) => return Ok(()),
                 Ok(_) => return Err(BackupError::NoShards),
                 Err(call_error) => last_error = call_error.into(),
             }
