@@ -16,6 +16,7 @@ use raft::Raft;
 
 mod checkpoints;
 mod repeats;
+mod stalled;
 mod ticks;
 
 const CLIENT: ClientId = ClientId(7);
