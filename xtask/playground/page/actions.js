@@ -5,49 +5,49 @@ const CONTRACT = { paxos: "register", multipaxos: "log", raft: "log", twophase: 
 const TITLE = { paxos: "Paxos", multipaxos: "Multi-Paxos", raft: "Raft", twophase: "Two-phase commit", threephase: "Three-phase commit" };
 
 /// Default latencies of a new cluster: a network of 10 ms, disks of 2 ms.
-const PACE = ["delay all 10ms", "disk all takes 2ms"];
+const DEFAULT_LATENCY_STEPS = ["delay all 10ms", "disk all takes 2ms"];
 
-function fresh(algorithm, nodes, options = "") {
-  return [`algorithm ${algorithm}`, `nodes ${nodes}${options}`, ...PACE].join("\n");
+function newClusterScript(algorithm, nodeCount, options = "") {
+  return [`algorithm ${algorithm}`, `nodes ${nodeCount}${options}`, ...DEFAULT_LATENCY_STEPS].join("\n");
 }
 
 /// A value, or a transaction, that has not been proposed yet.
-function value(count) { return count < 3 ? "XYZ"[count] : `V${count + 1}`; }
+function unusedValue(proposalCount) { return proposalCount < 3 ? "XYZ"[proposalCount] : `V${proposalCount + 1}`; }
 
 /// The instance for a proposal in a register: the first version that the node does not know as chosen.
-function instance(recording, node, t) {
-  const chosen = (recording.look(node, t)?.cells ?? []).filter((cell) => cell.state === "good").length;
-  return `k@${chosen + 1}`;
+function nextInstance(recording, node, t) {
+  const chosenCount = (recording.viewAt(node, t)?.cells ?? []).filter((cell) => cell.state === "good").length;
+  return `k@${chosenCount + 1}`;
 }
 
 /// The node to which a client sends. When the other algorithm lets every node propose, the request is
 /// forwarded to the leader.
-function asked(recording, node) {
-  const isBeside = state.recordings.some((other) => CONTRACT[other.algorithm] === "register");
-  const isLed = recording.looks.some((_, other) => recording.look(other, state.t)?.leads);
-  return isBeside && isLed ? "leader" : NAMES[node];
+function proposalTarget(recording, node) {
+  const isBesideRegister = state.recordings.some((other) => CONTRACT[other.algorithm] === "register");
+  const hasLeader = recording.viewHistory.some((_, other) => recording.viewAt(other, state.t)?.leads);
+  return isBesideRegister && hasLeader ? "leader" : NODE_NAMES[node];
 }
 
 /// Buttons for a node: a label, and the step for each recording; none when the algorithm has no such step.
-function nodeActions(recording, node, count) {
-  const name = NAMES[node], view = recording.look(node, state.t) ?? {};
+function nodeActions(recording, node, proposalCount) {
+  const name = NODE_NAMES[node], view = recording.viewAt(node, state.t) ?? {};
   const contract = CONTRACT[recording.algorithm];
   if (!view.up) return [{ text: "Restart", step: () => `restart ${name}` }];
   if (view.paused) return [{ text: "Resume", step: () => `resume ${name}` }, { text: "Crash", step: () => `crash ${name} keeping all` }];
   const actions = [];
-  const others = (refuses) => NAMES.slice(1, recording.nodes + 1).split("").filter((other) => other !== "a").map((other) => other === refuses ? `${other}:no` : other).join(" ");
+  const participantList = (rejectingNode) => NODE_NAMES.slice(1, recording.nodeCount + 1).split("").filter((other) => other !== "a").map((other) => other === rejectingNode ? `${other}:no` : other).join(" ");
   if (contract === "commit") {
-    const transaction = `T${count + 1}`;
+    const transaction = `T${proposalCount + 1}`;
     actions.push(node === 1
-      ? { text: "Begin a transaction", step: () => `begin a ${transaction} ${others()}`, counts: true }
-      : { text: `Begin one that ${name} rejects`, step: () => `begin a ${transaction} ${others(name)}`, counts: true });
+      ? { text: "Begin a transaction", step: () => `begin a ${transaction} ${participantList()}`, isProposal: true }
+      : { text: `Begin one that ${name} rejects`, step: () => `begin a ${transaction} ${participantList(name)}`, isProposal: true });
   } else {
-    const proposed = value(count);
+    const proposedValue = unusedValue(proposalCount);
     actions.push({
-      text: `Propose ${proposed}`, counts: true,
-      step: (r) => CONTRACT[r.algorithm] === "register" ? `propose ${name} ${instance(r, node, state.t)} ${proposed}` : `propose ${asked(r, node)} ${proposed}`,
+      text: `Propose ${proposedValue}`, isProposal: true,
+      step: (target) => CONTRACT[target.algorithm] === "register" ? `propose ${name} ${nextInstance(target, node, state.t)} ${proposedValue}` : `propose ${proposalTarget(target, node)} ${proposedValue}`,
     });
-    actions.push({ text: "Read", step: (r) => CONTRACT[r.algorithm] === "register" ? `read ${name} k` : `read ${name}` });
+    actions.push({ text: "Read", step: (target) => CONTRACT[target.algorithm] === "register" ? `read ${name} k` : `read ${name}` });
   }
   actions.push(
     { text: "Crash", title: "The process dies; its writes still reach the disk", step: () => `crash ${name} keeping all` },
@@ -69,49 +69,49 @@ function nodeActions(recording, node, count) {
 }
 
 function linkActions([a, b]) {
-  const from = NAMES[a], to = NAMES[b], both = `${from}-${to}`;
+  const from = NODE_NAMES[a], to = NODE_NAMES[b], linkName = `${from}-${to}`;
   return [
-    { text: "Cut", step: () => `cut ${both}` },
+    { text: "Cut", step: () => `cut ${linkName}` },
     { text: `Cut ${from}→${to}`, step: () => `cut ${from}->${to}` },
     { text: `Cut ${to}→${from}`, step: () => `cut ${to}->${from}` },
-    { text: "Repair", step: () => `mend ${both}` },
-    { text: "Slow", title: "Each message takes 80 ms", step: () => `delay ${both} 80ms` },
-    { text: "Fast", title: "Each message takes 10 ms", step: () => `delay ${both} 10ms` },
-    { text: "Drop half", step: () => `lose ${both} 50%` },
-    { text: "Drop none", step: () => `lose ${both} 0%` },
+    { text: "Repair", step: () => `mend ${linkName}` },
+    { text: "Slow", title: "Each message takes 80 ms", step: () => `delay ${linkName} 80ms` },
+    { text: "Fast", title: "Each message takes 10 ms", step: () => `delay ${linkName} 10ms` },
+    { text: "Drop half", step: () => `lose ${linkName} 50%` },
+    { text: "Drop none", step: () => `lose ${linkName} 0%` },
   ];
 }
 
 function messageActions(message) {
-  const one = (verb) => () => `${verb} message ${message.id}`;
+  const stepWithVerb = (verb) => () => `${verb} message ${message.id}`;
   if (message.end !== null) return [];
-  const held = message.due === null;
+  const isHeld = message.dueAt === null;
   return [
-    held ? { text: "Release", step: one("release") } : { text: "Hold", step: one("hold") },
-    { text: "Deliver now", step: one("deliver") },
-    { text: "Drop", step: one("drop") },
-    { text: "Duplicate", step: one("duplicate") },
-  ].map((action) => ({ ...action, alone: true }));
+    isHeld ? { text: "Release", step: stepWithVerb("release") } : { text: "Hold", step: stepWithVerb("hold") },
+    { text: "Deliver now", step: stepWithVerb("deliver") },
+    { text: "Drop", step: stepWithVerb("drop") },
+    { text: "Duplicate", step: stepWithVerb("duplicate") },
+  ].map((action) => ({ ...action, isForSelectedRun: true }));
 }
 
 /// One event as text.
-function say(event) {
-  const who = NAMES[event.node] ?? "", peer = NAMES[event.peer] ?? "";
+function describeEvent(event) {
+  const nodeName = NODE_NAMES[event.node] ?? "", peer = NODE_NAMES[event.peer] ?? "";
   const text = event.text ? ` ${event.text}` : "";
-  switch (event.what) {
+  switch (event.eventType) {
     case "note": return `▸${text}`;
-    case "input": return `${who} gets${text}`;
-    case "sent": return `${who} → ${peer}${text}`;
-    case "received": return `${who} ← ${peer}${text}`;
-    case "lost": return `${who} ⇥ ${peer} ${event.kind} is lost`;
-    case "doubled": return `${who} → ${peer} ${event.kind} once more`;
-    case "held": return `${who} → ${peer} waits for the disk:${text}`;
-    case "wrote": return `${who} writes ${event.lsn}:${text}`;
-    case "synced": return `${who} has records up to ${event.lsn} on disk`;
-    case "told": return `${who} tells its application:${text}`;
-    case "answered": return `${who} responds:${text}`;
-    case "crashed": return `${who} crashes${event.lsn ? `; ${event.lsn} records are lost` : ""}`;
-    case "started": return `${who} starts, boot ${event.lsn}`;
-    default: return `${who}${text}`;
+    case "input": return `${nodeName} gets${text}`;
+    case "sent": return `${nodeName} → ${peer}${text}`;
+    case "received": return `${nodeName} ← ${peer}${text}`;
+    case "lost": return `${nodeName} ⇥ ${peer} ${event.messageKind} is lost`;
+    case "doubled": return `${nodeName} → ${peer} ${event.messageKind} once more`;
+    case "held": return `${nodeName} → ${peer} waits for the disk:${text}`;
+    case "wrote": return `${nodeName} writes ${event.lsn}:${text}`;
+    case "synced": return `${nodeName} has records up to ${event.lsn} on disk`;
+    case "told": return `${nodeName} tells its application:${text}`;
+    case "answered": return `${nodeName} responds:${text}`;
+    case "crashed": return `${nodeName} crashes${event.lostRecordCount ? `; ${event.lostRecordCount} records are lost` : ""}`;
+    case "started": return `${nodeName} starts, boot ${event.bootNumber}`;
+    default: return `${nodeName}${text}`;
   }
 }

@@ -1,41 +1,41 @@
 "use strict";
 // Planted bugs, and the search for a seed that shows one.
 
-function bugs() {
-  const all = known.find((one) => one.name === $("algorithm").value).bugs;
-  $("bug").replaceChildren(new Option("none", ""), ...all.map((bug) => new Option(bug.text, bug.name)));
-  source();
+function offerBugs() {
+  const algorithmBugs = algorithmInfos.find((info) => info.name === $("algorithm").value).bugs;
+  $("bug").replaceChildren(new Option("none", ""), ...algorithmBugs.map((bug) => new Option(bug.description, bug.name)));
+  renderBugSource();
 }
 
-function source() {
-  const bug = known.find((one) => one.name === $("algorithm").value).bugs.find((one) => one.name === $("bug").value);
+function renderBugSource() {
+  const bug = algorithmInfos.find((info) => info.name === $("algorithm").value).bugs.find((candidate) => candidate.name === $("bug").value);
   $("bugsource").textContent = bug ? `Forbidden by ${bug.source}. It runs only on this page.` : "";
   $("hunt").disabled = !bug;
 }
 
 /// Searches until a seed is found, the user stops the search, or opens something else.
-async function hunt() {
-  if (state.hunting) { state.hunting = null; return; }
+async function searchForSeed() {
+  if (state.seedSearch) { state.seedSearch = null; return; }
   const algorithm = $("algorithm").value, bug = $("bug").value;
-  const search = state.hunting = {};
+  const search = state.seedSearch = {};
   // An assertion of the algorithm may end the program before a property is checked: such a run cannot be shown to its
   // end. The search has a program of its own, so that the open runs go on.
-  const program = new Engine(engine.module);
-  await program.begin();
-  let found = null;
-  for (let seed = 1; seed <= 2000 && !found && state.hunting === search; seed++) {
+  const searchEngine = new Engine(engine.module);
+  await searchEngine.instantiate();
+  let replayArguments = null;
+  for (let seed = 1; seed <= 2000 && !replayArguments && state.seedSearch === search; seed++) {
     $("hunt").textContent = `Seed ${seed}… stop`;
-    await new Promise((next) => setTimeout(next));
-    if (state.hunting !== search) break;
+    await new Promise((resolve) => setTimeout(resolve));
+    if (state.seedSearch !== search) break;
     try {
-      found = program.ask(`hunt ${algorithm} seed=${seed} planted=${bug}`).found;
+      replayArguments = searchEngine.execute(`hunt ${algorithm} seed=${seed} planted=${bug}`).replayArguments;
     } catch (error) {
-      if (!error.fell) throw error;
-      await program.begin();
+      if (!error.isTrap) throw error;
+      await searchEngine.instantiate();
     }
   }
-  if (found && state.hunting === search) openSeed(algorithm, found);
-  else if (!found) $("bugsource").textContent = "No seed has exposed it yet.";
-  state.hunting = null;
+  if (replayArguments && state.seedSearch === search) openSeed(algorithm, replayArguments);
+  else if (!replayArguments) $("bugsource").textContent = "No seed has exposed it yet.";
+  state.seedSearch = null;
   $("hunt").textContent = "Find a seed";
 }

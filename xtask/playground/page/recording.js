@@ -2,9 +2,9 @@
 // Recording of one run, from which any moment can be shown.
 
 /// Steps without simulated time move messages at once; on the page each takes this many milliseconds.
-const STEP = 8;
-const CHATTER = /^(Heartbeat|Heard|Alive|Confirm|Confirmed|Greet|Hello)$/;
-const ANSWER = /^(Vote|Appended|Conflict|ReadIndexed|Promise|Trimmed|Reject|Accepted|Report|Superseded|Acknowledge|Ended|Undecided|Attempted|Refuse|Settled)$/;
+const UNTIMED_STEP_MS = 8;
+const HEARTBEAT_KINDS = /^(Heartbeat|Heard|Alive|Confirm|Confirmed|Greet|Hello)$/;
+const RESPONSE_KINDS = /^(Vote|Appended|Conflict|ReadIndexed|Promise|Trimmed|Reject|Accepted|Report|Superseded|Acknowledge|Ended|Undecided|Attempted|Refuse|Settled)$/;
 
 /// Index of the last element in a sorted list whose `key` is at most `limit`; -1 for none.
 function lastUpTo(list, key, limit) {
@@ -17,57 +17,57 @@ function lastUpTo(list, key, limit) {
 }
 
 class Recording {
-  constructor(algorithm, run) {
+  constructor(algorithm, runName) {
     this.algorithm = algorithm;
-    this.run = run;
-    this.lead = 0;
+    this.runName = runName;
+    this.initialDelay = 0;
     this.clear();
   }
 
   clear() {
     this.events = [];
-    this.looks = [];
+    this.viewHistory = [];
     this.messages = new Map();
-    this.offset = this.lead;
+    this.offset = this.initialDelay;
     this.lines = [];
-    this.cut = [];
-    this.costs = { messages: 0, forced: 0, delays: 0 };
-    this.waves = [];
+    this.cutHistory = [];
+    this.costs = { messages: 0, forcedWrites: 0, delays: 0 };
+    this.requestChains = [];
     /// For each node: when it stopped or started.
-    this.turns = [];
+    this.lifecycleEvents = [];
     this.end = 0;
-    this.nodes = 0;
+    this.nodeCount = 0;
     this.failure = null;
-    this.fell = null;
+    this.expectedFailure = null;
   }
 
-  /// Shows the events from index `first` on later by `by` milliseconds.
-  delay(first, by) {
-    this.offset += by;
-    this.end += by;
-    for (const event of this.events.slice(first)) event.t += by;
+  /// Shows the events from index `firstEventIndex` on later by `delayMs` milliseconds.
+  delay(firstEventIndex, delayMs) {
+    this.offset += delayMs;
+    this.end += delayMs;
+    for (const event of this.events.slice(firstEventIndex)) event.t += delayMs;
     for (const message of this.messages.values()) {
-      if (message.sentIndex >= first) message.sent += by;
-      if (message.end !== null && message.endIndex < first) continue;
-      if (message.end !== null) message.end += by;
-      if (message.due !== null) message.due += by;
+      if (message.sentIndex >= firstEventIndex) message.sentAt += delayMs;
+      if (message.end !== null && message.endIndex < firstEventIndex) continue;
+      if (message.end !== null) message.end += delayMs;
+      if (message.dueAt !== null) message.dueAt += delayMs;
     }
   }
 
   /// The chapters of the script: caption, index of the first event, and start time. A comment is the
   /// caption of the steps below it. The first line is the title.
   chapters() {
-    const found = [];
-    let words = [];
-    for (const [index, [text, begun, first]] of this.lines.entries()) {
-      if (text.startsWith("#")) { if (index) words.push(text.slice(1).trim()); continue; }
+    const chapters = [];
+    let captionLines = [];
+    for (const [index, [text, startedAt, firstEventIndex]] of this.lines.entries()) {
+      if (text.startsWith("#")) { if (index) captionLines.push(text.slice(1).trim()); continue; }
       if (!text || /^(algorithm|nodes|delay|disk|seed)\b/.test(text)) continue;
-      const previous = this.events[first - 1];
-      const begin = begun + (previous ? previous.t - previous.at : this.lead);
-      if (words.length) found.push({ caption: words.join(" ").trim(), first, begin });
-      words = [];
+      const previousEvent = this.events[firstEventIndex - 1];
+      const begin = startedAt + (previousEvent ? previousEvent.t - previousEvent.timeMs : this.initialDelay);
+      if (captionLines.length) chapters.push({ caption: captionLines.join(" ").trim(), firstEventIndex, begin });
+      captionLines = [];
     }
-    return found;
+    return chapters;
   }
 
   isTimed(index) {
@@ -75,120 +75,120 @@ class Recording {
     return !line || /^(breaks \S+ by )?pass /.test(line[0]);
   }
 
-  apply(news) {
-    if (!news.since) this.clear();
-    this.nodes = news.nodes;
-    if (news.lines) this.lines = news.lines;
-    for (const event of news.events) this.add(event);
-    for (const { events, node, view } of news.changes) {
-      (this.looks[node] ??= []).push({ events: events - (news.skipped ?? 0), view });
+  apply(updates) {
+    if (!updates.firstEventIndex) this.clear();
+    this.nodeCount = updates.nodeCount;
+    if (updates.lines) this.lines = updates.lines;
+    for (const event of updates.events) this.add(event);
+    for (const { eventCount, node, view } of updates.changes) {
+      (this.viewHistory[node] ??= []).push({ eventCount: eventCount - (updates.skippedEventCount ?? 0), view });
     }
-    for (const [id, at] of news.arrivals ?? []) {
+    for (const [id, arrivalTime] of updates.arrivals ?? []) {
       const message = this.messages.get(id);
       if (!message) continue;
-      message.due = at === null ? null : at + this.offset;
-      if (at === null) message.rests = true;
+      message.dueAt = arrivalTime === null ? null : arrivalTime + this.offset;
+      if (arrivalTime === null) message.isParked = true;
     }
-    const cut = (news.cut ?? []).join(" ");
-    if (cut !== this.cut.at(-1)?.text) this.cut.push({ events: this.events.length, text: cut, links: new Set(cut.split(" ")) });
-    this.end = Math.max(this.end, news.now + this.offset);
-    this.idle = news.idle;
-    this.failure = news.failure ?? this.fell ?? null;
+    const cutText = (updates.cutLinks ?? []).join(" ");
+    if (cutText !== this.cutHistory.at(-1)?.text) this.cutHistory.push({ eventCount: this.events.length, text: cutText, links: new Set(cutText.split(" ")) });
+    this.end = Math.max(this.end, updates.nowMs + this.offset);
+    this.idleMs = updates.idleMs;
+    this.failure = updates.failure ?? this.expectedFailure ?? null;
   }
 
   add(event) {
     const index = this.events.length;
-    const timed = this.isTimed(index);
-    if (!timed && (event.what === "received" || event.what === "lost")) this.offset += STEP;
-    event.t = event.at + this.offset;
+    const isTimed = this.isTimed(index);
+    if (!isTimed && (event.eventType === "received" || event.eventType === "lost")) this.offset += UNTIMED_STEP_MS;
+    event.t = event.timeMs + this.offset;
     event.index = index;
-    const foreign = event.peer !== undefined && event.peer !== event.node;
-    if (event.what === "sent" && foreign) {
+    const hasRemotePeer = event.peer !== undefined && event.peer !== event.node;
+    if (event.eventType === "sent" && hasRemotePeer) {
       this.costs.messages++;
-      this.messages.set(event.id, {
-        id: event.id, from: event.node, to: event.peer, kind: event.kind, text: event.text,
-        sent: event.t, sentIndex: index, end: null, due: event.t + 10, rests: false,
-        chatter: CHATTER.test(event.kind), answer: ANSWER.test(event.kind),
+      this.messages.set(event.messageId, {
+        id: event.messageId, from: event.node, to: event.peer, kind: event.messageKind, text: event.text,
+        sentAt: event.t, sentIndex: index, end: null, dueAt: event.t + 10, isParked: false,
+        isHeartbeat: HEARTBEAT_KINDS.test(event.messageKind), isResponse: RESPONSE_KINDS.test(event.messageKind),
       });
-    } else if (event.what === "received" || event.what === "lost") {
-      const message = this.messages.get(event.id);
+    } else if (event.eventType === "received" || event.eventType === "lost") {
+      const message = this.messages.get(event.messageId);
       if (message && message.end === null) {
         message.end = event.t;
         message.endIndex = index;
-        message.lost = event.what === "lost";
-        message.rests ||= !timed;
+        message.lost = event.eventType === "lost";
+        message.isParked ||= !isTimed;
       }
-    } else if (event.what === "wrote" && event.flag) this.costs.forced++;
-    if (event.what === "crashed" || event.what === "started") (this.turns[event.node] ??= []).push(event);
-    if (event.what === "fault" && !event.node && event.text.startsWith("expected: ")) {
+    } else if (event.eventType === "wrote" && event.isForced) this.costs.forcedWrites++;
+    if (event.eventType === "crashed" || event.eventType === "started") (this.lifecycleEvents[event.node] ??= []).push(event);
+    if (event.eventType === "fault" && !event.node && event.text.startsWith("expected: ")) {
       const reason = event.text.slice(10);
-      this.fell = { property: reason.split(":")[0], reason, expected: true };
+      this.expectedFailure = { property: reason.split(":")[0], reason, isExpected: true };
     }
-    this.follow(event);
+    this.countMessageDelays(event);
     event.costs = { ...this.costs };
     this.events.push(event);
   }
 
   /// Counts message delays from a client's request to the answer: the longest chain of messages between them.
-  follow(event) {
-    const wave = (this.waves[event.node] ??= { wave: 0, depth: 0 });
-    if (event.what === "input" && /^Request (Propose|Begin)/.test(event.text)) {
-      this.wave = (this.wave ?? 0) + 1;
-      Object.assign(wave, { wave: this.wave, depth: 0, asked: this.wave });
-    } else if (event.what === "sent") {
-      const message = this.messages.get(event.id);
-      if (message) message.wave = { wave: wave.wave, depth: wave.depth + 1 };
-    } else if (event.what === "received") {
-      const from = this.messages.get(event.id)?.wave;
-      if (from && (from.wave > wave.wave || (from.wave === wave.wave && from.depth > wave.depth))) {
-        Object.assign(wave, from);
+  countMessageDelays(event) {
+    const chain = (this.requestChains[event.node] ??= { requestNumber: 0, depth: 0 });
+    if (event.eventType === "input" && /^Request (Propose|Begin)/.test(event.text)) {
+      this.requestCount = (this.requestCount ?? 0) + 1;
+      Object.assign(chain, { requestNumber: this.requestCount, depth: 0, pendingRequest: this.requestCount });
+    } else if (event.eventType === "sent") {
+      const message = this.messages.get(event.messageId);
+      if (message) message.chain = { requestNumber: chain.requestNumber, depth: chain.depth + 1 };
+    } else if (event.eventType === "received") {
+      const senderChain = this.messages.get(event.messageId)?.chain;
+      if (senderChain && (senderChain.requestNumber > chain.requestNumber || (senderChain.requestNumber === chain.requestNumber && senderChain.depth > chain.depth))) {
+        Object.assign(chain, senderChain);
       }
-    } else if (event.what === "told" && wave.asked && wave.asked === wave.wave && /^(Committed|Chosen|Ended)/.test(event.text)) {
-      this.costs.delays = wave.depth;
-      wave.asked = 0;
+    } else if (event.eventType === "told" && chain.pendingRequest && chain.pendingRequest === chain.requestNumber && /^(Committed|Chosen|Ended)/.test(event.text)) {
+      this.costs.delays = chain.depth;
+      chain.pendingRequest = 0;
     }
   }
 
   /// Number of events until a given moment.
-  count(t) { return lastUpTo(this.events, (event) => event.t, t) + 1; }
+  eventCountAt(t) { return lastUpTo(this.events, (event) => event.t, t) + 1; }
 
-  look(node, t) {
-    const looks = this.looks[node] ?? [];
-    return looks[lastUpTo(looks, (look) => look.events, this.count(t))]?.view;
+  viewAt(node, t) {
+    const history = this.viewHistory[node] ?? [];
+    return history[lastUpTo(history, (change) => change.eventCount, this.eventCountAt(t))]?.view;
   }
 
-  costsAt(t) { return this.events[this.count(t) - 1]?.costs ?? { messages: 0, forced: 0, delays: 0 }; }
+  costsAt(t) { return this.events[this.eventCountAt(t) - 1]?.costs ?? { messages: 0, forcedWrites: 0, delays: 0 }; }
 
-  cutAt(t) { return this.cut[lastUpTo(this.cut, (cut) => cut.events, this.count(t))]?.links ?? new Set(); }
+  cutAt(t) { return this.cutHistory[lastUpTo(this.cutHistory, (cut) => cut.eventCount, this.eventCountAt(t))]?.links ?? new Set(); }
 
-  under(t) {
-    const found = [];
+  messagesInFlight(t) {
+    const inFlight = [];
     for (const message of this.messages.values()) {
-      if (message.sent <= t && (message.end === null || message.end > t)) found.push(message);
+      if (message.sentAt <= t && (message.end === null || message.end > t)) inFlight.push(message);
     }
-    return found;
+    return inFlight;
   }
 
   /// From 0 at the sender to 1 at the receiver.
   progress(message, t) {
-    const end = message.end ?? message.due;
-    const passed = t - message.sent;
-    if (end === null || (message.rests && end - message.sent > 2 * STEP)) {
-      const last = message.end === null ? 0 : Math.max(0, 1 - (message.end - t) / STEP);
-      return Math.min(0.42, passed / STEP * 0.42) + 0.58 * last;
+    const end = message.end ?? message.dueAt;
+    const elapsedMs = t - message.sentAt;
+    if (end === null || (message.isParked && end - message.sentAt > 2 * UNTIMED_STEP_MS)) {
+      const finalApproach = message.end === null ? 0 : Math.max(0, 1 - (message.end - t) / UNTIMED_STEP_MS);
+      return Math.min(0.42, elapsedMs / UNTIMED_STEP_MS * 0.42) + 0.58 * finalApproach;
     }
-    return Math.min(message.end === null ? 0.97 : 1, passed / Math.max(end - message.sent, 0.01));
+    return Math.min(message.end === null ? 0.97 : 1, elapsedMs / Math.max(end - message.sentAt, 0.01));
   }
 
   /// The moment on the run's own clock.
-  real(t) {
-    const event = this.events[this.count(t) - 1];
-    return event ? Math.min(event.at + (t - event.t), this.events[event.index + 1]?.at ?? Infinity) : 0;
+  simulatedTime(t) {
+    const event = this.events[this.eventCountAt(t) - 1];
+    return event ? Math.min(event.timeMs + (t - event.t), this.events[event.index + 1]?.timeMs ?? Infinity) : 0;
   }
 
   /// The moment of the next event after `t`, or of the last before it.
-  next(t) { return this.events[this.count(t)]?.t; }
-  before(t) {
+  nextEventTime(t) { return this.events[this.eventCountAt(t)]?.t; }
+  previousEventTime(t) {
     const index = lastUpTo(this.events, (event) => event.t, t - 1e-6);
     return this.events[index]?.t ?? 0;
   }

@@ -1,91 +1,91 @@
 "use strict";
 // Runs as links and as scenario files.
 
-async function squeeze(text, how) {
-  const stream = new Blob([text]).stream().pipeThrough(how);
+async function transformBytes(text, transformStream) {
+  const stream = new Blob([text]).stream().pipeThrough(transformStream);
   return new Uint8Array(await new Response(stream).arrayBuffer());
 }
 
 /// The steps of each run as in a file: they end with a step that lets time pass, even if only briefly.
 function scripts() {
   return state.recordings.map((recording) => {
-    const last = recording.lines.findLast(([text]) => text && !text.startsWith("#"));
-    if (!recording.failure && !/^pass /.test(last?.[0])) ask(recording, `pass ${recording.run} 0`);
-    return engine.ask(`script ${recording.run}`);
+    const lastStep = recording.lines.findLast(([text]) => text && !text.startsWith("#"));
+    if (!recording.failure && !/^pass /.test(lastStep?.[0])) executeOnRun(recording, `pass ${recording.runName} 0`);
+    return engine.execute(`script ${recording.runName}`);
   });
 }
 
-async function address() {
-  const told = state.chapters ? { story: $("story").value, chapter: state.chapter } : {};
-  const run = state.seed ?? { algorithms: algorithms(), scripts: scripts(), t: state.t, ...told };
-  const bytes = await squeeze(JSON.stringify(run), new CompressionStream("deflate-raw"));
+async function encodeFragment() {
+  const storyPosition = state.chapters ? { story: $("story").value, chapter: state.chapter } : {};
+  const run = state.seed ?? { algorithms: algorithms(), scripts: scripts(), t: state.t, ...storyPosition };
+  const bytes = await transformBytes(JSON.stringify(run), new CompressionStream("deflate-raw"));
   return btoa(String.fromCharCode(...bytes)).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
 }
 
-async function fromAddress(text) {
+async function decodeFragment(text) {
   const bytes = Uint8Array.from(atob(text.replaceAll("-", "+").replaceAll("_", "/")), (c) => c.charCodeAt(0));
-  return JSON.parse(new TextDecoder().decode(await squeeze(bytes, new DecompressionStream("deflate-raw"))));
+  return JSON.parse(new TextDecoder().decode(await transformBytes(bytes, new DecompressionStream("deflate-raw"))));
 }
 
-function begin(run) {
+function openSharedRun(run) {
   if (run.words !== undefined) return openSeed(run.algorithm, run.words);
   const story = run.story ?? run.name;
-  $("story").value = STORIES.some((one) => one.name === story) ? story : "";
+  $("story").value = STORIES.some((candidate) => candidate.name === story) ? story : "";
   if (run.text !== undefined) return openStory(run);
-  if (run.chapter !== undefined) openTold(run.algorithms, run.scripts);
+  if (run.chapter !== undefined) openWithChapters(run.algorithms, run.scripts);
   else {
-    const [first] = open(run.algorithms, run.scripts);
-    tune(run.algorithms, first.nodes);
-    tell(null);
+    const [firstRecording] = openScripts(run.algorithms, run.scripts);
+    syncControls(run.algorithms, firstRecording.nodeCount);
+    setChapters(null);
   }
-  play(false);
-  state.t = Math.min(run.t ?? 0, end());
+  setPlaying(false);
+  state.t = Math.min(run.t ?? 0, endTime());
   // A moment between two chapters belongs to both.
   state.chapter = run.chapter ?? 0;
-  show();
+  renderPage();
 }
 
 /// Opens the run in the page's address. Part of a link is often lost when it is copied.
-async function visit() {
-  if (location.hash.length < 2) return usual();
+async function openFromLocation() {
+  if (location.hash.length < 2) return openFirstStory();
   try {
-    begin(await fromAddress(location.hash.slice(1)));
+    openSharedRun(await decodeFragment(location.hash.slice(1)));
   } catch {
-    usual();
+    openFirstStory();
     state.notice = "This link is incomplete, so the first story is shown.";
-    show();
+    renderPage();
   }
 }
 
 /// The first story.
-function usual() {
-  const [first] = STORIES;
-  if (!first) return free();
-  $("story").value = first.name;
-  openStory(first);
+function openFirstStory() {
+  const [firstStory] = STORIES;
+  if (!firstStory) return startFreePlay();
+  $("story").value = firstStory.name;
+  openStory(firstStory);
 }
 
 /// Both runs as one file. Where they differ, each step is for one algorithm only.
-function file() {
-  const [first, second] = scripts().map((script) => script.trimEnd().split("\n"));
-  const names = algorithms();
+function scenarioFileText() {
+  const [firstLines, secondLines] = scripts().map((script) => script.trimEnd().split("\n"));
+  const algorithmNames = algorithms();
   // A file has one run of an algorithm.
-  if (!second || names[0] === names[1]) return `${first.join("\n")}\n`;
-  const isAlike = first.length === second.length;
-  const only = (name, line) => !line || /^(#|algorithm )/.test(line) ? [] : [`on ${name} ${line}`];
-  const lines = first.flatMap((line, index) => {
-    if (line.startsWith("algorithm ")) return [`algorithm ${names.join(" ")}`];
-    if (line.startsWith("#") || isAlike && line === second[index]) return [line];
-    return [...only(names[0], line), ...isAlike ? only(names[1], second[index]) : []];
+  if (!secondLines || algorithmNames[0] === algorithmNames[1]) return `${firstLines.join("\n")}\n`;
+  const isSameLength = firstLines.length === secondLines.length;
+  const stepFor = (name, line) => !line || /^(#|algorithm )/.test(line) ? [] : [`on ${name} ${line}`];
+  const lines = firstLines.flatMap((line, index) => {
+    if (line.startsWith("algorithm ")) return [`algorithm ${algorithmNames.join(" ")}`];
+    if (line.startsWith("#") || isSameLength && line === secondLines[index]) return [line];
+    return [...stepFor(algorithmNames[0], line), ...isSameLength ? stepFor(algorithmNames[1], secondLines[index]) : []];
   });
-  if (!isAlike) lines.push(...second.flatMap((line) => only(names[1], line)));
+  if (!isSameLength) lines.push(...secondLines.flatMap((line) => stepFor(algorithmNames[1], line)));
   return `${lines.join("\n")}\n`;
 }
 
 function save() {
   if (state.seed) return;
   const link = document.createElement("a");
-  link.href = URL.createObjectURL(new Blob([file()], { type: "text/plain" }));
+  link.href = URL.createObjectURL(new Blob([scenarioFileText()], { type: "text/plain" }));
   link.download = `${algorithms().join("-")}.txt`;
   link.click();
   URL.revokeObjectURL(link.href);

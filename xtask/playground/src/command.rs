@@ -1,7 +1,7 @@
 //! Commands of the page, one per call: a verb and its arguments on the first line, a scenario or a step below.
 
 use crate::{
-    hunt::{self, Seed},
+    hunt::{self, SeedConfig},
     live::{LiveRun, Run},
     planted,
     shown::PlaygroundAlgorithm,
@@ -33,10 +33,11 @@ const ALGORITHMS: [&str; 5] = ["paxos", "multipaxos", "raft", "twophase", "three
 
 /// Facts about an algorithm that the page needs before it runs one.
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 struct AlgorithmInfo {
     name: &'static str,
     /// Kinds of message.
-    kinds: &'static [&'static str],
+    message_kinds: &'static [&'static str],
     bugs: Vec<Bug>,
     properties: Vec<Property>,
 }
@@ -44,36 +45,44 @@ struct AlgorithmInfo {
 #[derive(Serialize)]
 struct Bug {
     name: String,
-    text: &'static str,
+    description: &'static str,
     source: &'static str,
 }
 
 #[derive(Serialize)]
 struct Property {
     name: &'static str,
-    text: &'static str,
+    definition: &'static str,
     source: &'static str,
 }
 
 fn describe_algorithm<A: PlaygroundAlgorithm>() -> Result<AlgorithmInfo, String> {
     let bugs = A::bugs().into_iter().filter_map(|name| {
-        let (text, source) = planted::bug(A::NAME, &name)?;
-        Some(Bug { name, text, source })
+        let (description, source) = planted::bug(A::NAME, &name)?;
+        Some(Bug {
+            name,
+            description,
+            source,
+        })
     });
     let properties = A::Invariants::PROPERTIES.iter().copied();
     let properties = properties.chain(["linearizability", "panic"]).map(|name| {
-        let (text, source) = planted::property(A::NAME, name);
-        Property { name, text, source }
+        let (definition, source) = planted::property(A::NAME, name);
+        Property {
+            name,
+            definition,
+            source,
+        }
     });
     Ok(AlgorithmInfo {
         name: A::NAME,
-        kinds: A::Message::KINDS,
+        message_kinds: A::Message::KINDS,
         bugs: bugs.collect(),
         properties: properties.collect(),
     })
 }
 
-fn open<A: PlaygroundAlgorithm>(script: &str) -> Result<Box<dyn Run>, String> {
+fn open_run<A: PlaygroundAlgorithm>(script: &str) -> Result<Box<dyn Run>, String> {
     Ok(Box::new(LiveRun::<A>::new(script)))
 }
 
@@ -111,51 +120,53 @@ fn execute(command: &str) -> Result<String, String> {
                 .map(|name| for_algorithm!(*name, describe_algorithm()));
             to_json(&descriptions.collect::<Result<Vec<_>, _>>()?)
         }
-        ["open", run, algorithm] => {
-            let live = for_algorithm!(*algorithm, open(body))?;
-            RUNS.with_borrow_mut(|runs| runs.insert((*run).to_owned(), live));
-            to_json(&with_run(run, |run| run.take_updates())?)
+        ["open", run_name, algorithm] => {
+            let live_run = for_algorithm!(*algorithm, open_run(body))?;
+            RUNS.with_borrow_mut(|runs| runs.insert((*run_name).to_owned(), live_run));
+            to_json(&with_run(run_name, |run| run.take_updates())?)
         }
-        ["play", run] => to_json(&with_run(run, |run| {
+        ["play", run_name] => to_json(&with_run(run_name, |run| {
             body.lines().for_each(|line| run.play(line));
             run.take_updates()
         })?),
-        ["pass", run, millis] => {
+        ["pass", run_name, millis] => {
             let duration = parse_millis(millis)?;
-            to_json(&with_run(run, |run| {
+            to_json(&with_run(run_name, |run| {
                 run.pass(duration);
                 run.take_updates()
             })?)
         }
-        ["script", run] => to_json(&with_run(run, |run| run.script())?),
-        ["until", run, millis] => {
+        ["script", run_name] => to_json(&with_run(run_name, |run| run.script())?),
+        ["until", run_name, millis] => {
             let time = parse_millis(millis)?;
-            to_json(&with_run(run, |run| run.until(time))?)
+            to_json(&with_run(run_name, |run| run.script_until(time))?)
         }
-        ["transcript", run] => to_json(&with_run(run, |run| run.transcript())?),
-        ["hunt", algorithm, words @ ..] => {
-            let seed = Seed::parse(words)?;
-            to_json(&for_algorithm!(*algorithm, hunt(&seed))?)
+        ["transcript", run_name] => to_json(&with_run(run_name, |run| run.transcript())?),
+        ["hunt", algorithm, seed_arguments @ ..] => {
+            let seed = SeedConfig::parse(seed_arguments)?;
+            to_json(&for_algorithm!(*algorithm, run_and_minimise_seed(&seed))?)
         }
-        ["seed", algorithm, words @ ..] => {
-            let seed = Seed::parse(words)?;
+        ["seed", algorithm, seed_arguments @ ..] => {
+            let seed = SeedConfig::parse(seed_arguments)?;
             to_json(&for_algorithm!(*algorithm, replay_seed(&seed))?)
         }
         _ => Err(format!("`{head}` is not a command")),
     }
 }
 
-fn hunt<A: PlaygroundAlgorithm>(seed: &Seed) -> Result<hunt::SearchResult, String> {
-    hunt::hunt::<A>(seed)
+fn run_and_minimise_seed<A: PlaygroundAlgorithm>(
+    seed: &SeedConfig,
+) -> Result<hunt::SearchResult, String> {
+    hunt::run_and_minimise_seed::<A>(seed)
 }
 
-fn replay_seed<A: PlaygroundAlgorithm>(seed: &Seed) -> Result<hunt::SeedReplay, String> {
+fn replay_seed<A: PlaygroundAlgorithm>(seed: &SeedConfig) -> Result<hunt::SeedReplay, String> {
     hunt::replay_seed::<A>(seed)
 }
 
 /// Executes a command and returns JSON; `{"error": "…"}` on failure.
 #[must_use]
-pub fn answer(command: &str) -> String {
+pub fn respond(command: &str) -> String {
     execute(command).unwrap_or_else(|error| {
         let error = BTreeMap::from([("error", error)]);
         to_json(&error).unwrap_or_default()

@@ -1,7 +1,7 @@
 //! Searches simulator seeds for failures, minimises them, and prepares them for display.
 
 use crate::{
-    live::{Change, ViewRecorder, watcher},
+    live::{ViewChange, ViewRecorder, watcher},
     shown::PlaygroundAlgorithm,
     view::{Event, millis},
 };
@@ -17,22 +17,22 @@ const EVENTS_MAX: usize = 12_000;
 
 /// A seed and the settings of its run.
 #[derive(Clone, Debug)]
-pub(crate) struct Seed {
+pub(crate) struct SeedConfig {
     pub(crate) number: u64,
     pub(crate) settings: Settings,
     pub(crate) bug: Option<String>,
 }
 
-impl Seed {
+impl SeedConfig {
     /// Reads `seed=7 nodes=3 operations=20 faults=kill,cut planted=VoteBeforeDisk`.
-    pub(crate) fn parse(words: &[&str]) -> Result<Self, String> {
+    pub(crate) fn parse(arguments: &[&str]) -> Result<Self, String> {
         let mut seed = Self {
             number: 1,
             settings: Settings::default(),
             bug: None,
         };
-        for word in words {
-            let (name, value) = word.split_once('=').unwrap_or((word, ""));
+        for argument in arguments {
+            let (name, value) = argument.split_once('=').unwrap_or((argument, ""));
             let parse_number = || {
                 value
                     .parse()
@@ -98,19 +98,22 @@ impl Seed {
 
 /// Result of running some seeds.
 #[derive(Serialize, Debug)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct SearchResult {
     /// The arguments that replay the minimised seed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    found: Option<String>,
+    replay_arguments: Option<String>,
     /// The original seed, before minimisation.
     #[serde(skip_serializing_if = "Option::is_none")]
-    seed: Option<u64>,
+    original_seed: Option<u64>,
     property: String,
     detail: String,
 }
 
 /// Runs one seed. If it breaks a property, it is minimised.
-pub(crate) fn hunt<A: PlaygroundAlgorithm>(seed: &Seed) -> Result<SearchResult, String> {
+pub(crate) fn run_and_minimise_seed<A: PlaygroundAlgorithm>(
+    seed: &SeedConfig,
+) -> Result<SearchResult, String> {
     if let Some(bug) = &seed.bug {
         A::plant(&mut A::Options::default(), bug)?;
     }
@@ -119,14 +122,14 @@ pub(crate) fn hunt<A: PlaygroundAlgorithm>(seed: &Seed) -> Result<SearchResult, 
     let Some(violation) = violation_found.filter(|violation| violation.property != "liveness")
     else {
         return Ok(SearchResult {
-            found: None,
-            seed: None,
+            replay_arguments: None,
+            original_seed: None,
             property: String::new(),
             detail: String::new(),
         });
     };
     let rerun = |settings: &Settings| {
-        let smaller_seed = Seed {
+        let smaller_seed = SeedConfig {
             settings: settings.clone(),
             ..seed.clone()
         };
@@ -135,7 +138,7 @@ pub(crate) fn hunt<A: PlaygroundAlgorithm>(seed: &Seed) -> Result<SearchResult, 
     let minimal = minimise(&seed.settings, &rerun);
     let minimal_settings =
         minimal.map_or_else(|| seed.settings.clone(), |minimal| minimal.settings);
-    let minimal_seed = Seed {
+    let minimal_seed = SeedConfig {
         settings: Settings {
             trace: false,
             ..minimal_settings
@@ -143,8 +146,8 @@ pub(crate) fn hunt<A: PlaygroundAlgorithm>(seed: &Seed) -> Result<SearchResult, 
         ..seed.clone()
     };
     Ok(SearchResult {
-        found: Some(minimal_seed.to_arguments()),
-        seed: Some(seed.number),
+        replay_arguments: Some(minimal_seed.to_arguments()),
+        original_seed: Some(seed.number),
         property: violation.property.to_owned(),
         detail: violation.detail,
     })
@@ -152,30 +155,31 @@ pub(crate) fn hunt<A: PlaygroundAlgorithm>(seed: &Seed) -> Result<SearchResult, 
 
 /// A whole run of a seed.
 #[derive(Serialize, Debug)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct SeedReplay {
-    now: f64,
-    nodes: u16,
+    now_ms: f64,
+    node_count: u16,
     /// Events at the beginning that were left out.
-    skipped: usize,
+    skipped_event_count: usize,
     events: Vec<Event>,
-    changes: Vec<Change>,
-    words: String,
+    changes: Vec<ViewChange>,
+    seed_arguments: String,
     /// The settings that the seed chose at random.
-    drawn: String,
-    operations: u64,
+    random_settings: String,
+    operation_count: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     property: Option<String>,
     detail: String,
-    expected: bool,
+    is_violation_expected: bool,
 }
 
 /// Runs a seed and shows it.
-pub(crate) fn replay_seed<A: PlaygroundAlgorithm>(seed: &Seed) -> Result<SeedReplay, String> {
+pub(crate) fn replay_seed<A: PlaygroundAlgorithm>(seed: &SeedConfig) -> Result<SeedReplay, String> {
     if let Some(bug) = &seed.bug {
         A::plant(&mut A::Options::default(), bug)?;
     }
     let view_recorder = Rc::default();
-    let traced_seed = Seed {
+    let traced_seed = SeedConfig {
         settings: Settings {
             trace: true,
             ..seed.settings.clone()
@@ -184,23 +188,23 @@ pub(crate) fn replay_seed<A: PlaygroundAlgorithm>(seed: &Seed) -> Result<SeedRep
     };
     let outcome = traced_seed.run::<A>(Some(&view_recorder));
     let skipped_event_count = outcome.trace.len().saturating_sub(EVENTS_MAX);
-    let is_expected = outcome.expected.is_some();
+    let is_violation_expected = outcome.expected.is_some();
     let violation = outcome.violation.or(outcome.expected);
     let now_nanos = outcome.trace.last().map_or(0, |event| event.at.as_nanos());
     Ok(SeedReplay {
-        now: millis(now_nanos),
-        nodes: outcome.nodes as u16,
-        skipped: skipped_event_count,
+        now_ms: millis(now_nanos),
+        node_count: outcome.nodes as u16,
+        skipped_event_count,
         events: outcome.trace[skipped_event_count..]
             .iter()
             .map(Event::of)
             .collect(),
         changes: std::mem::take(&mut view_recorder.borrow_mut().changes),
-        words: seed.to_arguments(),
-        drawn: outcome.drawn,
-        operations: outcome.operations,
+        seed_arguments: seed.to_arguments(),
+        random_settings: outcome.drawn,
+        operation_count: outcome.operations,
         property: violation.as_ref().map(|v| v.property.to_owned()),
         detail: violation.map_or(String::new(), |v| v.detail),
-        expected: is_expected,
+        is_violation_expected,
     })
 }

@@ -1,4 +1,4 @@
-//! Entry points of the playground's WebAssembly program: [`command::answer`] takes a command as text and
+//! Entry points of the playground's WebAssembly program: [`command::respond`] takes a command as text and
 //! returns JSON.
 //!
 //! Commands and responses pass through two buffers. The page gets their addresses from the
@@ -23,7 +23,7 @@ thread_local! {
 /// Reserves a buffer for a command of this length, and returns its address.
 #[allow(unsafe_code, reason = "the page calls it by its name")]
 #[unsafe(no_mangle)]
-pub extern "C" fn question(length: usize) -> *mut u8 {
+pub extern "C" fn reserve_command_buffer(length: usize) -> *mut u8 {
     COMMAND_BUFFER.with_borrow_mut(|buffer| {
         buffer.clear();
         buffer.resize(length, 0);
@@ -34,7 +34,7 @@ pub extern "C" fn question(length: usize) -> *mut u8 {
 /// Executes the command, and returns the length of the response.
 #[allow(unsafe_code, reason = "the page calls it by its name")]
 #[unsafe(no_mangle)]
-pub extern "C" fn ask() -> usize {
+pub extern "C" fn execute_command() -> usize {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         // Panics are not caught here: the page reads the message and starts the program again.
@@ -43,7 +43,7 @@ pub extern "C" fn ask() -> usize {
         }));
     });
     let command_bytes = COMMAND_BUFFER.take();
-    let response = command::answer(&String::from_utf8_lossy(&command_bytes));
+    let response = command::respond(&String::from_utf8_lossy(&command_bytes));
     let response_len = response.len();
     RESPONSE_BUFFER.set(response.into_bytes());
     response_len
@@ -52,14 +52,14 @@ pub extern "C" fn ask() -> usize {
 /// Returns the address of the response.
 #[allow(unsafe_code, reason = "the page calls it by its name")]
 #[unsafe(no_mangle)]
-pub extern "C" fn answer() -> *const u8 {
+pub extern "C" fn response_address() -> *const u8 {
     RESPONSE_BUFFER.with_borrow(|response| response.as_ptr())
 }
 
 /// Copies the last panic's message to the response buffer, and returns its length.
 #[allow(unsafe_code, reason = "the page calls it by its name")]
 #[unsafe(no_mangle)]
-pub extern "C" fn panicked() -> usize {
+pub extern "C" fn take_panic_message() -> usize {
     let text = PANIC_MESSAGE.take();
     let length = text.len();
     RESPONSE_BUFFER.set(text);

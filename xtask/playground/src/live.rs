@@ -3,7 +3,7 @@
 use crate::{
     compat,
     shown::{PlaygroundAlgorithm, ReportedState},
-    view::{Cell, Event, View, millis},
+    view::{Cell, Event, NodeView, millis},
 };
 use consensus_core::{
     Index, NodeId,
@@ -17,21 +17,22 @@ use std::{cell::RefCell, rc::Rc, time::Duration};
 
 /// A node whose view has changed.
 #[derive(Serialize, Debug)]
-pub(crate) struct Change {
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ViewChange {
     /// Number of events before the change.
-    events: usize,
+    event_count: usize,
     node: u16,
-    view: View,
+    view: NodeView,
 }
 
 /// Views of the nodes, recorded as they change.
 #[derive(Debug, Default)]
 pub(crate) struct ViewRecorder {
-    last_views: Vec<View>,
+    last_views: Vec<NodeView>,
     reported_states: Vec<ReportedState>,
     /// Events that have been processed.
     processed_event_count: usize,
-    pub(crate) changes: Vec<Change>,
+    pub(crate) changes: Vec<ViewChange>,
 }
 
 impl ViewRecorder {
@@ -62,7 +63,7 @@ impl ViewRecorder {
         let mut cells = A::cells(world, node, &ReportedState::default(), Index(0));
         for cell in &mut cells {
             let is_match = |previous_cell: &&Cell| {
-                (&previous_cell.at, &previous_cell.text) == (&cell.at, &cell.text)
+                (&previous_cell.label, &previous_cell.text) == (&cell.label, &cell.text)
             };
             if let Some(previous_cell) = previous_cells.iter().find(is_match) {
                 cell.state = previous_cell.state;
@@ -85,21 +86,21 @@ impl ViewRecorder {
         let protocol = world.protocol(node);
         let mut view = match protocol {
             Some(protocol) => protocol.node_view(world, node, &self.reported_states[node_index]),
-            None => View {
+            None => NodeView {
                 cells: self.disk_cells::<A>(world, node),
                 role: "down",
-                ..View::default()
+                ..NodeView::default()
             },
         };
         view.up = protocol.is_some();
         view.paused = view.up && !world.is_running(node);
         if self.last_views.len() <= node_index {
-            self.last_views.resize(node_index + 1, View::default());
+            self.last_views.resize(node_index + 1, NodeView::default());
         }
         if self.last_views[node_index] != view {
             self.last_views[node_index] = view.clone();
-            self.changes.push(Change {
-                events: trace.len(),
+            self.changes.push(ViewChange {
+                event_count: trace.len(),
                 node: node.0,
                 view,
             });
@@ -129,21 +130,22 @@ pub(crate) fn watcher<A: PlaygroundAlgorithm>(recorder: &Rc<RefCell<ViewRecorder
 
 /// The updates since the page's last request.
 #[derive(Serialize, Debug)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct RunUpdates {
     /// Simulated milliseconds.
-    now: f64,
-    nodes: u16,
+    now_ms: f64,
+    node_count: u16,
     /// Number of events before these.
-    since: usize,
+    first_event_index: usize,
     events: Vec<Event>,
-    changes: Vec<Change>,
+    changes: Vec<ViewChange>,
     /// Messages in flight, with their arrival times; `None` for messages that are held.
     arrivals: Vec<(u64, Option<f64>)>,
     /// Links that lose every message.
-    cut: Vec<(u16, u16)>,
+    cut_links: Vec<(u16, u16)>,
     /// Milliseconds until the next event.
     #[serde(skip_serializing_if = "Option::is_none")]
-    idle: Option<f64>,
+    idle_ms: Option<f64>,
     /// Each line, with the time and the event index at which it started.
     lines: Vec<(String, f64, usize)>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -152,15 +154,16 @@ pub(crate) struct RunUpdates {
 
 /// Why a run has ended.
 #[derive(Clone, Serialize, Debug)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct Failure {
-    line: usize,
-    text: String,
+    line_number: usize,
+    line_text: String,
     reason: String,
     /// The property that was violated; none when a line could not be played.
     #[serde(skip_serializing_if = "Option::is_none")]
     property: Option<&'static str>,
     /// Whether the algorithm does not guarantee the property under these faults.
-    expected: bool,
+    is_expected: bool,
 }
 
 /// A run, independent of its algorithm's types.
@@ -174,7 +177,7 @@ pub(crate) trait Run {
     /// The steps as a scenario file.
     fn script(&self) -> String;
     /// The steps up to a point in time.
-    fn until(&self, time: Duration) -> String;
+    fn script_until(&self, time: Duration) -> String;
     /// The output that `cargo xtask scenario` prints for it.
     fn transcript(&self) -> String;
 }
@@ -201,7 +204,7 @@ pub(crate) struct LiveRun<A: PlaygroundAlgorithm> {
 impl<A: PlaygroundAlgorithm> LiveRun<A> {
     /// Plays `script` to its end, or to its first failure.
     pub(crate) fn new(script: &str) -> Self {
-        let mut session = Session::new(&A::set);
+        let mut session = Session::new(&A::set_option);
         let recorder = Rc::default();
         session.watch(watcher(&recorder));
         let mut live = Self {
@@ -218,7 +221,7 @@ impl<A: PlaygroundAlgorithm> LiveRun<A> {
         live
     }
 
-    fn now(&self) -> u64 {
+    fn now_nanos(&self) -> u64 {
         self.session
             .world()
             .map_or(0, |world| world.now().as_nanos())
@@ -230,18 +233,18 @@ impl<A: PlaygroundAlgorithm> LiveRun<A> {
         let is_named_in_error = |property: &&&str| error.reason.starts_with(**property);
         let property = properties.iter().find(is_named_in_error).copied();
         self.failure = Some(Failure {
-            line: error.line,
-            text: error.text,
+            line_number: error.line,
+            line_text: error.text,
             reason: plain(&error.reason),
             property,
-            expected: property.is_some_and(|property| A::EXPECTED.contains(&property)),
+            is_expected: property.is_some_and(|property| A::EXPECTED.contains(&property)),
         });
     }
 
     fn begin_line(&mut self, text: String) {
         self.lines.push(Line {
             text,
-            started_at_nanos: self.now(),
+            started_at_nanos: self.now_nanos(),
             first_event_index: self.session.trace().len(),
         });
     }
@@ -280,7 +283,7 @@ impl<A: PlaygroundAlgorithm> Run for LiveRun<A> {
             .iter()
             .map(Event::of)
             .collect();
-        let since = std::mem::replace(&mut self.sent_event_count, trace.len());
+        let first_event_index = std::mem::replace(&mut self.sent_event_count, trace.len());
         let node_count = self
             .session
             .world()
@@ -292,16 +295,16 @@ impl<A: PlaygroundAlgorithm> Run for LiveRun<A> {
         let arrivals = self.session.arrivals().into_iter();
         let lines = self.lines.iter();
         RunUpdates {
-            now: millis(self.now()),
-            nodes: node_count,
-            since,
+            now_ms: millis(self.now_nanos()),
+            node_count,
+            first_event_index,
             events,
             changes: std::mem::take(&mut self.recorder.borrow_mut().changes),
             arrivals: arrivals
                 .map(|(id, time)| (id, time.map(|time| millis(time.as_nanos()))))
                 .collect(),
-            cut: pairs.filter(is_cut).collect(),
-            idle: self
+            cut_links: pairs.filter(is_cut).collect(),
+            idle_ms: self
                 .session
                 .idle()
                 .map(|idle| millis(idle.as_nanos() as u64)),
@@ -322,7 +325,7 @@ impl<A: PlaygroundAlgorithm> Run for LiveRun<A> {
         let mut lines: Vec<String> = self.lines.iter().map(|line| line.text.clone()).collect();
         // Violating a property that the algorithm does not guarantee here is the expected end, not a failure.
         if let (Some(last_line), Some(failure)) = (lines.last_mut(), &self.failure)
-            && let (true, Some(property)) = (failure.expected, failure.property)
+            && let (true, Some(property)) = (failure.is_expected, failure.property)
         {
             *last_line = format!("breaks {property} by {last_line}");
         }
@@ -346,7 +349,7 @@ impl<A: PlaygroundAlgorithm> Run for LiveRun<A> {
         lines.join("\n") + "\n"
     }
 
-    fn until(&self, time: Duration) -> String {
+    fn script_until(&self, time: Duration) -> String {
         let time = time.as_nanos() as u64;
         let mut lines = Vec::new();
         for (index, line) in self.lines.iter().enumerate() {

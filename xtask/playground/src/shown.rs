@@ -1,6 +1,6 @@
 //! Views of each algorithm's nodes, in the terms of its crate.
 
-use crate::view::{Cell, View};
+use crate::view::{Cell, NodeView};
 use consensus_core::{
     Algorithm, Index, NodeId,
     contract::atomic_commit::{Outcome, Transaction},
@@ -27,7 +27,7 @@ pub(crate) trait PlaygroundAlgorithm: Algorithm<Options: 'static> + 'static {
     type Words: Words<Self>;
 
     /// Sets an option by the name that the `nodes` step uses.
-    fn set(options: &mut Self::Options, name: &str, value: &str) -> Result<(), String>;
+    fn set_option(options: &mut Self::Options, name: &str, value: &str) -> Result<(), String>;
 
     /// Names of its planted bugs.
     fn bugs() -> Vec<String>;
@@ -45,7 +45,12 @@ pub(crate) trait PlaygroundAlgorithm: Algorithm<Options: 'static> + 'static {
     ) -> Vec<Cell>;
 
     /// The view of a node that is up.
-    fn node_view(&self, world: &World<Self>, node: NodeId, reported_state: &ReportedState) -> View;
+    fn node_view(
+        &self,
+        world: &World<Self>,
+        node: NodeId,
+        reported_state: &ReportedState,
+    ) -> NodeView;
 }
 
 macro_rules! bugs {
@@ -66,7 +71,7 @@ macro_rules! bugs {
             Ok(())
         }
 
-        fn set(options: &mut Self::Options, name: &str, value: &str) -> Result<(), String> {
+        fn set_option(options: &mut Self::Options, name: &str, value: &str) -> Result<(), String> {
             match name {
                 "planted" => <Self as PlaygroundAlgorithm>::plant(options, value),
                 _ => options.set(name, value),
@@ -92,7 +97,7 @@ impl LogCells {
                 EntryKind::Membership => "members".to_owned(),
             };
             let cell = Cell {
-                at: index.to_string(),
+                label: index.to_string(),
                 text,
                 epoch: epoch.to_owned(),
                 durable,
@@ -139,10 +144,15 @@ impl PlaygroundAlgorithm for raft::Raft {
         log.finish(decided_index)
     }
 
-    fn node_view(&self, world: &World<Self>, node: NodeId, reported_state: &ReportedState) -> View {
+    fn node_view(
+        &self,
+        world: &World<Self>,
+        node: NodeId,
+        reported_state: &ReportedState,
+    ) -> NodeView {
         use consensus_core::Protocol as _;
         let status = self.status();
-        View {
+        NodeView {
             role: match status.role {
                 raft::Role::Follower => "follower",
                 raft::Role::PreCandidate => "pre-candidate",
@@ -152,7 +162,7 @@ impl PlaygroundAlgorithm for raft::Raft {
             leads: status.role == raft::Role::Leader,
             epoch: format!("term {}", status.term),
             cells: Self::cells(world, node, reported_state, status.commit),
-            ..View::default()
+            ..NodeView::default()
         }
     }
 }
@@ -186,10 +196,15 @@ impl PlaygroundAlgorithm for multipaxos::MultiPaxos {
         log.finish(decided_index)
     }
 
-    fn node_view(&self, world: &World<Self>, node: NodeId, reported_state: &ReportedState) -> View {
+    fn node_view(
+        &self,
+        world: &World<Self>,
+        node: NodeId,
+        reported_state: &ReportedState,
+    ) -> NodeView {
         use consensus_core::Protocol as _;
         let status = self.status();
-        View {
+        NodeView {
             role: match status.role {
                 multipaxos::Role::Follower => "acceptor",
                 multipaxos::Role::Candidate => "candidate",
@@ -198,7 +213,7 @@ impl PlaygroundAlgorithm for multipaxos::MultiPaxos {
             leads: status.role == multipaxos::Role::Leader,
             epoch: format!("ballot {}", status.promised),
             cells: Self::cells(world, node, reported_state, status.chosen),
-            ..View::default()
+            ..NodeView::default()
         }
     }
 }
@@ -229,7 +244,7 @@ impl PlaygroundAlgorithm for paxos::Paxos {
                 true => "good",
                 false => "open",
             };
-            (cell.at, cell.durable) = (label, durable);
+            (cell.label, cell.durable) = (label, durable);
             if let Some(value) = value {
                 cell.text = value.escape_ascii().to_string();
                 cell.epoch = ballot.to_string();
@@ -238,7 +253,12 @@ impl PlaygroundAlgorithm for paxos::Paxos {
         instances.into_values().collect()
     }
 
-    fn node_view(&self, world: &World<Self>, node: NodeId, reported_state: &ReportedState) -> View {
+    fn node_view(
+        &self,
+        world: &World<Self>,
+        node: NodeId,
+        reported_state: &ReportedState,
+    ) -> NodeView {
         use consensus_core::Protocol as _;
         let is_proposing = self.status().proposals > 0;
         let records = world.records(node);
@@ -247,14 +267,14 @@ impl PlaygroundAlgorithm for paxos::Paxos {
                 *ballot
             }
         });
-        View {
+        NodeView {
             role: if is_proposing { "proposer" } else { "acceptor" },
             leads: is_proposing,
             epoch: promised_ballots
                 .max()
                 .map_or(String::new(), |ballot| format!("promised {ballot}")),
             cells: Self::cells(world, node, reported_state, Index(0)),
-            ..View::default()
+            ..NodeView::default()
         }
     }
 }
@@ -270,7 +290,7 @@ impl TransactionCells {
             boot => format!("T{boot}.{}", transaction.sequence),
         };
         let cell = Cell {
-            at: name,
+            label: name,
             text: text.to_owned(),
             epoch: String::new(),
             durable,
@@ -351,15 +371,20 @@ impl PlaygroundAlgorithm for twophase::TwoPhase {
         cells.finish(reported_state)
     }
 
-    fn node_view(&self, world: &World<Self>, node: NodeId, reported_state: &ReportedState) -> View {
+    fn node_view(
+        &self,
+        world: &World<Self>,
+        node: NodeId,
+        reported_state: &ReportedState,
+    ) -> NodeView {
         use consensus_core::Protocol as _;
         let is_leader = self.leader() == Some(node);
-        View {
+        NodeView {
             role: role(is_leader),
             leads: is_leader,
             epoch: in_doubt_label(self.status().in_doubt.len()),
             cells: Self::cells(world, node, reported_state, Index(0)),
-            ..View::default()
+            ..NodeView::default()
         }
     }
 }
@@ -411,15 +436,20 @@ impl PlaygroundAlgorithm for threephase::ThreePhase {
         cells.finish(reported_state)
     }
 
-    fn node_view(&self, world: &World<Self>, node: NodeId, reported_state: &ReportedState) -> View {
+    fn node_view(
+        &self,
+        world: &World<Self>,
+        node: NodeId,
+        reported_state: &ReportedState,
+    ) -> NodeView {
         use consensus_core::Protocol as _;
         let is_leader = self.leader() == Some(node);
-        View {
+        NodeView {
             role: role(is_leader),
             leads: is_leader,
             epoch: in_doubt_label(self.status().in_doubt.len()),
             cells: Self::cells(world, node, reported_state, Index(0)),
-            ..View::default()
+            ..NodeView::default()
         }
     }
 }

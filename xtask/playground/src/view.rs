@@ -5,7 +5,7 @@ use serde::Serialize;
 
 /// One node at one moment.
 #[derive(Clone, PartialEq, Serialize, Debug, Default)]
-pub(crate) struct View {
+pub(crate) struct NodeView {
     pub(crate) up: bool,
     pub(crate) paused: bool,
     /// Its role, in the terms of its crate.
@@ -22,7 +22,7 @@ pub(crate) struct View {
 #[derive(Clone, PartialEq, Serialize, Debug, Default)]
 pub(crate) struct Cell {
     /// Its index or name.
-    pub(crate) at: String,
+    pub(crate) label: String,
     pub(crate) text: String,
     /// Its term or ballot.
     pub(crate) epoch: String,
@@ -34,29 +34,38 @@ pub(crate) struct Cell {
 
 /// One event of a trace.
 #[derive(Serialize, Debug)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct Event {
     /// Simulated milliseconds.
-    pub(crate) at: f64,
+    pub(crate) time_ms: f64,
     /// The node, from 1; 0 when the event belongs to no node.
     pub(crate) node: u16,
-    pub(crate) what: &'static str,
+    pub(crate) event_type: &'static str,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) text: String,
     /// For a message: its number.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) id: Option<u64>,
+    pub(crate) message_id: Option<u64>,
     /// For a message: the node at its other end.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) peer: Option<u16>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) kind: Option<&'static str>,
-    /// For records: the record's LSN, the last durable LSN, or the number of records lost.
+    pub(crate) message_kind: Option<&'static str>,
+    /// For records: the record's LSN, or the last durable LSN.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lsn: Option<u64>,
-    /// For a record: whether a message or an event waits for it. For a message: whether it was sent
-    /// before all records were durable.
+    /// For a crash: the number of records lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lost_record_count: Option<u64>,
+    /// For a start: the number of the node's boot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) boot_number: Option<u64>,
+    /// For a record: whether a message or an event waits for it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) flag: bool,
+    pub(crate) is_forced: bool,
+    /// For a message: whether it was sent before all records were durable.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_sent_early: bool,
 }
 
 pub(crate) fn millis(nanos: u64) -> f64 {
@@ -66,18 +75,21 @@ pub(crate) fn millis(nanos: u64) -> f64 {
 impl Event {
     pub(crate) fn of(event: &TraceEvent) -> Self {
         let mut page_event = Self {
-            at: millis(event.at.as_nanos()),
+            time_ms: millis(event.at.as_nanos()),
             node: event.node.0,
-            what: "",
+            event_type: "",
             text: String::new(),
-            id: None,
+            message_id: None,
             peer: None,
-            kind: None,
+            message_kind: None,
             lsn: None,
-            flag: false,
+            lost_record_count: None,
+            boot_number: None,
+            is_forced: false,
+            is_sent_early: false,
         };
-        let mut describe = |label, text: &str| {
-            page_event.what = label;
+        let mut describe = |event_type, text: &str| {
+            page_event.event_type = event_type;
             page_event.text = plain(text);
         };
         match &event.what {
@@ -88,7 +100,7 @@ impl Event {
             What::Fault(text) => describe("fault", text),
             What::Received { id, from, text } => {
                 describe("received", text);
-                (page_event.id, page_event.peer) = (Some(*id), Some(from.0));
+                (page_event.message_id, page_event.peer) = (Some(*id), Some(from.0));
             }
             What::Sent {
                 id,
@@ -98,9 +110,12 @@ impl Event {
                 early,
             } => {
                 describe("sent", text);
-                (page_event.id, page_event.peer, page_event.kind) =
-                    (Some(*id), Some(to.0), Some(*kind));
-                page_event.flag = early.is_some();
+                (
+                    page_event.message_id,
+                    page_event.peer,
+                    page_event.message_kind,
+                ) = (Some(*id), Some(to.0), Some(*kind));
+                page_event.is_sent_early = early.is_some();
             }
             What::Held { to, text, after } => {
                 describe("held", text);
@@ -108,17 +123,23 @@ impl Event {
             }
             What::Lost { id, to, kind, .. } => {
                 describe("lost", "");
-                (page_event.id, page_event.peer, page_event.kind) =
-                    (Some(*id), Some(to.0), Some(*kind));
+                (
+                    page_event.message_id,
+                    page_event.peer,
+                    page_event.message_kind,
+                ) = (Some(*id), Some(to.0), Some(*kind));
             }
             What::Doubled { id, to, kind, .. } => {
                 describe("doubled", "");
-                (page_event.id, page_event.peer, page_event.kind) =
-                    (Some(*id), Some(to.0), Some(*kind));
+                (
+                    page_event.message_id,
+                    page_event.peer,
+                    page_event.message_kind,
+                ) = (Some(*id), Some(to.0), Some(*kind));
             }
             What::Wrote { lsn, text, forced } => {
                 describe("wrote", text);
-                (page_event.lsn, page_event.flag) = (Some(lsn.0), *forced);
+                (page_event.lsn, page_event.is_forced) = (Some(lsn.0), *forced);
             }
             What::Synced { upto } => {
                 describe("synced", "");
@@ -126,11 +147,11 @@ impl Event {
             }
             What::Crashed { lost, .. } => {
                 describe("crashed", "");
-                page_event.lsn = Some(*lost);
+                page_event.lost_record_count = Some(*lost);
             }
             What::Restarted { boot, .. } => {
                 describe("started", "");
-                page_event.lsn = Some(u64::from(boot.0));
+                page_event.boot_number = Some(u64::from(boot.0));
             }
         }
         page_event

@@ -4,33 +4,33 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 
-const PROGRAMS = [process.env.CHROMIUM, "chromium", "chromium-browser", "google-chrome", "chrome"];
+const CHROMIUM_COMMANDS = [process.env.CHROMIUM, "chromium", "chromium-browser", "google-chrome", "chrome"];
 
-function program() {
-  const found = PROGRAMS.find((name) => name && spawnSync(name, ["--version"]).status === 0);
-  if (!found) throw new Error("no Chromium here: install Debian's package `chromium`, or name one in CHROMIUM");
-  return found;
+function findChromium() {
+  const command = CHROMIUM_COMMANDS.find((name) => name && spawnSync(name, ["--version"]).status === 0);
+  if (!command) throw new Error("no Chromium here: install Debian's package `chromium`, or name one in CHROMIUM");
+  return command;
 }
 
-export const sleep = (millis) => new Promise((done) => setTimeout(done, millis));
+export const sleep = (millis) => new Promise((resolve) => setTimeout(resolve, millis));
 
 export class Browser {
   static async start({ width = 1240, height = 900, dark = false, touch = false } = {}) {
     const browser = new Browser();
-    browser.folder = mkdtempSync(join(tmpdir(), "playground-"));
+    browser.profileDirectory = mkdtempSync(join(tmpdir(), "playground-"));
     const flags = [
       "--headless", "--remote-debugging-pipe", "--disable-gpu", "--disable-quic", "--no-first-run",
       "--disable-background-networking", "--disable-component-update", "--disable-sync", "--hide-scrollbars",
-      `--user-data-dir=${browser.folder}`, `--window-size=${width},${height}`,
+      `--user-data-dir=${browser.profileDirectory}`, `--window-size=${width},${height}`,
     ];
     // Chromium refuses to start as root with its sandbox.
     if (process.getuid?.() === 0) flags.push("--no-sandbox");
     // Without an address it loads a page of its own, whose requests would be recorded too.
     flags.push("about:blank");
-    browser.process = spawn(program(), flags, { stdio: ["ignore", "ignore", "ignore", "pipe", "pipe"] });
-    browser.calls = new Map();
-    browser.heard = [];
-    browser.number = 0;
+    browser.process = spawn(findChromium(), flags, { stdio: ["ignore", "ignore", "ignore", "pipe", "pipe"] });
+    browser.pendingCalls = new Map();
+    browser.events = [];
+    browser.lastCallId = 0;
     browser.listen();
     const { targetInfos } = await browser.send("Target.getTargets");
     const page = targetInfos.find((target) => target.type === "page");
@@ -48,17 +48,17 @@ export class Browser {
       text = parts.pop();
       for (const part of parts) {
         const message = JSON.parse(part);
-        const call = this.calls.get(message.id);
-        if (!call) { this.heard.push(message); continue; }
-        this.calls.delete(message.id);
-        message.error ? call.fail(new Error(message.error.message)) : call.done(message.result);
+        const call = this.pendingCalls.get(message.id);
+        if (!call) { this.events.push(message); continue; }
+        this.pendingCalls.delete(message.id);
+        message.error ? call.reject(new Error(message.error.message)) : call.resolve(message.result);
       }
     });
   }
 
   send(method, params = {}) {
-    const id = ++this.number;
-    const call = new Promise((done, fail) => this.calls.set(id, { done, fail }));
+    const id = ++this.lastCallId;
+    const call = new Promise((resolve, reject) => this.pendingCalls.set(id, { resolve, reject }));
     this.process.stdio[3].write(`${JSON.stringify({ id, method, params, sessionId: this.session })}\0`);
     return call;
   }
@@ -68,59 +68,59 @@ export class Browser {
     await this.until("document.body?.dataset.ready || document.getElementById('verdict')?.hidden === false", 60_000);
   }
 
-  async ask(expression) {
+  async evaluate(expression) {
     const { result, exceptionDetails } = await this.send("Runtime.evaluate", { expression, awaitPromise: true, returnByValue: true });
     if (exceptionDetails) throw new Error(exceptionDetails.exception?.description ?? exceptionDetails.text);
     return result.value;
   }
 
   /// Waits until an expression is true.
-  async until(expression, limit = 30_000) {
-    const ends = Date.now() + limit;
+  async until(expression, timeoutMs = 30_000) {
+    const deadline = Date.now() + timeoutMs;
     for (;;) {
-      const value = await this.ask(expression).catch(() => null);
+      const value = await this.evaluate(expression).catch(() => null);
       if (value) return value;
-      if (Date.now() > ends) throw new Error(`not within ${limit} ms: ${expression}`);
+      if (Date.now() > deadline) throw new Error(`not within ${timeoutMs} ms: ${expression}`);
       await sleep(25);
     }
   }
 
-  /// Clicks in the middle of the element that `find` returns, with the mouse.
-  async click(find) {
-    const place = await this.ask(`(() => { const it = ${find}; it.scrollIntoView({ block: "nearest" });
+  /// Clicks in the middle of the element that `elementExpression` returns, with the mouse.
+  async click(elementExpression) {
+    const center = await this.evaluate(`(() => { const it = ${elementExpression}; it.scrollIntoView({ block: "nearest" });
       const box = it.getBoundingClientRect(); return { x: box.x + box.width / 2, y: box.y + box.height / 2 }; })()`);
     for (const type of ["mousePressed", "mouseReleased"]) {
-      await this.send("Input.dispatchMouseEvent", { type, ...place, button: "left", clickCount: 1 });
+      await this.send("Input.dispatchMouseEvent", { type, ...center, button: "left", clickCount: 1 });
     }
   }
 
   async key(key, code = key) {
     const text = key.length === 1 ? { text: key } : {};
-    for (const type of ["keyDown", "keyUp"]) await this.send("Input.dispatchKeyEvent", { type, key, code, windowsVirtualKeyCode: CODES[key] ?? key.toUpperCase().charCodeAt(0), ...text });
+    for (const type of ["keyDown", "keyUp"]) await this.send("Input.dispatchKeyEvent", { type, key, code, windowsVirtualKeyCode: VIRTUAL_KEY_CODES[key] ?? key.toUpperCase().charCodeAt(0), ...text });
   }
 
   /// Selects an option with the keyboard, and leaves the list unless told to stay.
-  async pick(id, value, stays = false) {
-    await this.ask(`document.getElementById("${id}").focus()`);
-    const index = await this.ask(`[...document.getElementById("${id}").options].findIndex((o) => o.value === "${value}")`);
+  async pick(id, value, keepsFocus = false) {
+    await this.evaluate(`document.getElementById("${id}").focus()`);
+    const index = await this.evaluate(`[...document.getElementById("${id}").options].findIndex((o) => o.value === "${value}")`);
     await this.key("Home");
     for (let step = 0; step < index; step++) await this.key("ArrowDown");
-    const chosen = await this.ask(`document.getElementById("${id}").value`);
-    if (chosen !== value) throw new Error(`${id} is ${chosen}, not ${value}`);
-    if (!stays) await this.ask("document.activeElement.blur()");
+    const selectedValue = await this.evaluate(`document.getElementById("${id}").value`);
+    if (selectedValue !== value) throw new Error(`${id} is ${selectedValue}, not ${value}`);
+    if (!keepsFocus) await this.evaluate("document.activeElement.blur()");
   }
 
-  async picture() {
+  async screenshot() {
     const { data } = await this.send("Page.captureScreenshot", { format: "png" });
     return Buffer.from(data, "base64");
   }
 
   async stop() {
-    const ended = new Promise((done) => this.process.once("exit", done));
+    const exited = new Promise((resolve) => this.process.once("exit", resolve));
     await this.send("Browser.close").catch(() => {});
-    await ended;
-    rmSync(this.folder, { recursive: true, force: true, maxRetries: 5 });
+    await exited;
+    rmSync(this.profileDirectory, { recursive: true, force: true, maxRetries: 5 });
   }
 }
 
-const CODES = { ArrowDown: 40, ArrowUp: 38, ArrowLeft: 37, ArrowRight: 39, Home: 36, End: 35, Escape: 27, " ": 32 };
+const VIRTUAL_KEY_CODES = { ArrowDown: 40, ArrowUp: 38, ArrowLeft: 37, ArrowRight: 39, Home: 36, End: 35, Escape: 27, " ": 32 };
