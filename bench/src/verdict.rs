@@ -35,12 +35,12 @@ pub struct RunEvidence {
     /// Intended and completed operations per second of an open loop.
     pub rate: Option<(f64, f64)>,
     /// Operations that were issued, but neither completed nor abandoned.
-    pub lost: u64,
+    pub lost_operations: u64,
     /// The 99th percentiles of the idle clients' sending delay and of the response time, in
     /// microseconds. `None` for a closed loop.
-    pub late: Option<(u64, u64)>,
+    pub lateness_and_response_us: Option<(u64, u64)>,
     /// Busy processes and the cores they shared.
-    pub load: Option<(u32, u32)>,
+    pub processes_and_cores: Option<(u32, u32)>,
     /// Result of the history's checker.
     pub check: Option<CheckReport>,
 }
@@ -57,11 +57,11 @@ impl RunEvidence {
             },
             rate_times_latency: measured.rate_times_latency,
             rate: rate.map(|target_rate| (target_rate, measured.completions_ops)),
-            lost: measured.lost,
-            late: measured
+            lost_operations: measured.lost,
+            lateness_and_response_us: measured
                 .late
                 .map(|lateness| (lateness.p99, measured.latency.p99)),
-            load: None,
+            processes_and_cores: None,
             check: None,
         }
     }
@@ -181,17 +181,17 @@ fn check_rate(evidence: &RunEvidence) -> Option<String> {
 }
 
 fn check_lost_operations(evidence: &RunEvidence) -> Option<String> {
-    (evidence.lost > 0).then(|| {
+    (evidence.lost_operations > 0).then(|| {
         format!(
             "lost: {} operations neither completed nor timed out",
-            evidence.lost
+            evidence.lost_operations
         )
     })
 }
 
 /// Detects starved clients, whose own delay makes up much of the reported latency.
 fn check_client_starvation(evidence: &RunEvidence) -> Option<String> {
-    let (lateness_us, response_us) = evidence.late?;
+    let (lateness_us, response_us) = evidence.lateness_and_response_us?;
     let is_starved = lateness_us > MIN_STARVED_LATENESS_US
         && lateness_us as f64 > MAX_LATENESS_SHARE * response_us as f64;
     is_starved.then(|| {
@@ -215,7 +215,7 @@ fn check_safety(evidence: &RunEvidence) -> Option<(DefectKind, String)> {
 
 /// A warning: all nodes are slowed down alike, so ratios within the run stay meaningful.
 fn oversubscription_warning(evidence: &RunEvidence) -> Option<String> {
-    let (processes, cores) = evidence.load?;
+    let (processes, cores) = evidence.processes_and_cores?;
     (processes > cores).then(|| {
         format!("oversubscribed: {processes} busy processes on {cores} cores; compare within this run only")
     })
@@ -239,9 +239,9 @@ mod tests {
             in_flight: 64.0,
             rate_times_latency: 63.0,
             rate: None,
-            lost: 0,
-            late: None,
-            load: None,
+            lost_operations: 0,
+            lateness_and_response_us: None,
+            processes_and_cores: None,
             check: None,
         }
     }
@@ -334,7 +334,7 @@ mod tests {
     #[test]
     fn a_run_that_loses_operations_is_invalid() {
         let evidence = RunEvidence {
-            lost: 3,
+            lost_operations: 3,
             ..valid_evidence()
         };
         assert!(only_invalid_reason(&evidence).starts_with("lost: 3 operations"));
@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn a_run_whose_clients_were_starved_is_invalid() {
         let evidence = |lateness_us, response_us| RunEvidence {
-            late: Some((lateness_us, response_us)),
+            lateness_and_response_us: Some((lateness_us, response_us)),
             ..valid_evidence()
         };
         assert!(
@@ -397,14 +397,14 @@ mod tests {
     #[test]
     fn oversubscription_is_a_warning_that_leaves_a_run_valid() {
         let verdict = verdict_of(&RunEvidence {
-            load: Some((4, 2)),
+            processes_and_cores: Some((4, 2)),
             ..valid_evidence()
         });
         assert!(verdict.valid);
         assert!(verdict.reasons[0].starts_with("oversubscribed: 4 busy processes on 2 cores"));
         assert!(
             verdict_of(&RunEvidence {
-                load: Some((2, 2)),
+                processes_and_cores: Some((2, 2)),
                 ..valid_evidence()
             })
             .reasons
@@ -433,8 +433,8 @@ mod tests {
         let mut run = Run::default();
         run.judge(&RunEvidence {
             rate: Some((100.0, 1.0)),
-            lost: 1,
-            late: Some((6_000, 10_000)),
+            lost_operations: 1,
+            lateness_and_response_us: Some((6_000, 10_000)),
             ..valid_evidence()
         });
         run.invalidate(DefectKind::Overloaded, "abandoned".into());
@@ -448,8 +448,8 @@ mod tests {
         let evidence = RunEvidence {
             rate_times_latency: 1.0,
             rate: Some((100.0, 1.0)),
-            lost: 1,
-            load: Some((4, 2)),
+            lost_operations: 1,
+            processes_and_cores: Some((4, 2)),
             ..valid_evidence()
         };
         assert_eq!(verdict_of(&evidence).reasons.len(), 4);

@@ -77,7 +77,7 @@ impl MultiPaxos {
             )
         });
         let mut roster = Roster::new(index, *members, self.chosen_index, standing);
-        roster.leader_committed = self.leader_committed();
+        roster.leader_commit_index = self.leader_committed();
         roster
     }
 

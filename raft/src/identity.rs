@@ -46,7 +46,7 @@ impl Raft {
             disk.standing(self.config.node, self.members.history(), committed_index)
         });
         let mut roster = Roster::new(*index, members.clone(), committed_index, standing);
-        roster.leader_committed = self.leader_committed();
+        roster.leader_commit_index = self.leader_committed();
         roster
     }
 

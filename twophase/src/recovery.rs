@@ -136,9 +136,9 @@ impl TwoPhase {
             },
             token: None,
             inquiries: Vec::new(),
-            rounds: 0,
+            retransmission_rounds: 0,
             oldest_record,
-            since: IgnoredInEq::default(),
+            decided_or_begun_at: IgnoredInEq::default(),
         };
         self.coordinator.live.insert(transaction, live_transaction);
     }

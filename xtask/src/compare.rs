@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 
 /// Runs `compare`.
 pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
-    let first_report = Report::read(&flags.first).map_err(refused)?;
-    let second_report = Report::read(&flags.second).map_err(refused)?;
+    let first_report = Report::read(&flags.first_directory).map_err(refused)?;
+    let second_report = Report::read(&flags.second_directory).map_err(refused)?;
     let comparison = Diff::between(&first_report, &second_report);
     crate::output::show!("{}", comparison.render());
     let regions = [&first_report, &second_report].map(Report::region_lines);
@@ -23,7 +23,7 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
         crate::output::show!("{}", regions[1]);
     }
     warn_about_differences(&first_report, &second_report);
-    let invalidated_runs = match flags.fail_above {
+    let invalidated_runs = match flags.regression_percent_max {
         Some(_) => Diff::invalidated(&first_report, &second_report),
         None => Vec::new(),
     };
@@ -33,13 +33,13 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
             "nothing was compared: the reports have no valid run of the same algorithm under the same conditions \
              in common; {} has {}, {} has {}; `cargo xtask report A B --into DIR` shows runs with different \
              settings in one report",
-            flags.first.display(),
+            flags.first_directory.display(),
             summarize_runs(&first_report),
-            flags.second.display(),
+            flags.second_directory.display(),
             summarize_runs(&second_report)
         )));
     }
-    let Some(tolerance_percent) = flags.fail_above else {
+    let Some(tolerance_percent) = flags.regression_percent_max else {
         return Ok(DONE);
     };
     let mut status = DONE;

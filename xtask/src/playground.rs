@@ -48,7 +48,11 @@ pub(crate) enum InitialView {
         text: String,
     },
     /// A seed of the simulator, with the settings of its run.
-    Seed { algorithm: String, words: String },
+    Seed {
+        algorithm: String,
+        #[serde(rename = "words")]
+        arguments: String,
+    },
 }
 
 /// Runs `playground`.

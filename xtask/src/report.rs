@@ -17,12 +17,16 @@ use std::{
 
 /// Runs `report`.
 pub(crate) fn run<R: Registry>(flags: &ReportFlags) -> anyhow::Result<u8> {
-    if flags.table {
+    if flags.prints_cost_table {
         crate::output::show!("{}", cost::markdown::<R>().map_err(refusal)?);
         return Ok(DONE);
     }
-    if let Some(destination) = &flags.into {
-        let report = join(&flags.directories, destination, flags.mixed)?;
+    if let Some(destination) = &flags.merged_directory {
+        let report = join(
+            &flags.directories,
+            destination,
+            flags.allows_mixed_conditions,
+        )?;
         return print_report(&report, destination, flags.svg);
     }
     let [directory] = &flags.directories[..] else {

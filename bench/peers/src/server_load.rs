@@ -68,7 +68,7 @@ fn report_run(
     let completed_count = measured.throughput_ops * load.seconds;
     let mut evidence = RunEvidence::of(&measured, load.client_count, rate);
     evidence.rate = rate.and_then(|_| missed_rate(&measured, load.seconds));
-    evidence.load = Some((node_count + 1, cores()));
+    evidence.processes_and_cores = Some((node_count + 1, cores()));
     let mut run = model::Run::default();
     run.judge(&evidence);
     if let Some(reason) = nothing_done(&measured.counts) {

@@ -45,12 +45,12 @@ impl Difference {
                 None => Subject::Algorithm,
             },
             medians: None,
-            what: self.what.clone(),
+            row_title: self.what.clone(),
             metric: self.metric,
             ratio: self.ratio,
             repetitions: self.repetitions,
             by_second: self.by_second,
-            call: self.call,
+            verdict: self.call,
             loss: self.loss,
         }
     }
@@ -72,12 +72,12 @@ impl Comparison {
     pub fn new(first: &Report, second: &Report) -> Self {
         let diff = Diff::between(&first.to_model(), &second.to_model());
         let convert = |change: Change| Difference {
-            what: change.what,
+            what: change.row_title,
             metric: change.metric,
             ratio: change.ratio,
             repetitions: change.repetitions,
             by_second: change.by_second,
-            call: change.call,
+            call: change.verdict,
             loss: change.loss,
         };
         Self {

@@ -60,8 +60,8 @@ impl From<SearchStep> for model::SearchStep {
             rate: old.rate,
             throughput_ops: old.throughput_ops,
             p99_us: old.p99_us,
-            held: old.held,
-            why: old.why,
+            is_sustained: old.held,
+            reason: old.why,
         }
     }
 }
@@ -73,8 +73,8 @@ impl From<model::SearchStep> for SearchStep {
             rate: new.rate,
             throughput_ops: new.throughput_ops,
             p99_us: new.p99_us,
-            held: new.held,
-            why: new.why,
+            held: new.is_sustained,
+            why: new.reason,
         };
         if is_inconclusive && old.is_measured() {
             old.why.insert_str(0, upgrade::UNCHECKED_PREFIX);

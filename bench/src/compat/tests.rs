@@ -75,7 +75,7 @@ fn values_stored_in_strings_become_fields_and_convert_back() {
     old.faults[1].detail = Some(FaultReport::NO_TARGET.into());
     let new = old.to_model();
     assert_eq!(
-        (new.split, new.origin, new.idle_cores),
+        (new.split, new.report_number, new.idle_cores),
         (Split::Groups(8), Some(2), Some(0.0153))
     );
     assert_eq!(
@@ -129,7 +129,7 @@ fn report_of_release_0_1_2_round_trips_without_loss() {
     let new: model::Report = serde_json::from_str(text).unwrap();
     let old: Report = serde_json::from_str(text).unwrap();
     assert_eq!(table::render(&old), new.to_text());
-    assert_eq!(new.runs.last().unwrap().origin, Some(2));
+    assert_eq!(new.runs.last().unwrap().report_number, Some(2));
     assert!(new.runs.iter().any(|run| run.writes_only));
     let file: serde_json::Value = serde_json::from_str(text).unwrap();
     for rewritten_json in [json!(old), json!(new)] {

@@ -94,9 +94,9 @@ impl Evidence {
             in_flight: new.in_flight,
             rate_times_latency: new.rate_times_latency,
             rate: new.rate,
-            lost: new.lost,
-            late: new.late,
-            load: new.load,
+            lost: new.lost_operations,
+            late: new.lateness_and_response_us,
+            load: new.processes_and_cores,
             check: new.check.map(Into::into),
         }
     }
@@ -111,9 +111,9 @@ pub fn judge(evidence: &Evidence) -> Verdict {
         in_flight: evidence.in_flight,
         rate_times_latency: evidence.rate_times_latency,
         rate: evidence.rate,
-        lost: evidence.lost,
-        late: evidence.late,
-        load: evidence.load,
+        lost_operations: evidence.lost,
+        lateness_and_response_us: evidence.late,
+        processes_and_cores: evidence.load,
         check: evidence.check.clone().map(Into::into),
     });
     run.verdict

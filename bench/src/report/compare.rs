@@ -52,7 +52,7 @@ pub enum Call {
 #[non_exhaustive]
 pub struct Change {
     /// The algorithm and its settings.
-    pub what: String,
+    pub row_title: String,
     /// Name of the metric.
     pub metric: &'static str,
     /// The second report's figure divided by the first's. With five repetitions it is the ratio of
@@ -65,7 +65,7 @@ pub struct Change {
     /// repetitions. Such an interval does not cover the variation between runs.
     pub by_second: bool,
     /// The verdict.
-    pub call: Call,
+    pub verdict: Call,
     /// The relative regression: 0.1 is 10 % worse, and a negative value is an improvement.
     pub loss: f64,
     pub(crate) subject: Subject,
@@ -79,25 +79,28 @@ impl Change {
     /// are.
     #[must_use]
     pub fn is_by_size(&self) -> bool {
-        self.call != Call::Open && significant_direction(&self.ratio).is_none()
+        self.verdict != Call::Open && significant_direction(&self.ratio).is_none()
     }
 
     /// Whether one of our algorithms lost more than `loss_threshold`, with this verdict.
     pub(crate) fn exceeds(&self, loss_threshold: f64, verdict: Call) -> bool {
-        self.subject == Subject::Algorithm && self.call == verdict && self.loss > loss_threshold
+        self.subject == Subject::Algorithm && self.verdict == verdict && self.loss > loss_threshold
     }
 
     /// The loss in words: `raft, …: p99 is 12.0 % worse`.
     #[must_use]
     pub fn describe(&self) -> String {
         let Self {
-            what, metric, loss, ..
+            row_title,
+            metric,
+            loss,
+            ..
         } = self;
         match &self.medians {
             Some([old, new]) if loss.is_infinite() => {
-                format!("{what}: {metric} went from {old} to {new}")
+                format!("{row_title}: {metric} went from {old} to {new}")
             }
-            _ => format!("{what}: {metric} is {:.1} % worse", 100.0 * loss),
+            _ => format!("{row_title}: {metric} is {:.1} % worse", 100.0 * loss),
         }
     }
 }
@@ -186,7 +189,7 @@ impl Diff {
                         unmatched_reason(first_group.first(), &second_groups)
                     ));
                     // The shares of a searched rate depend on the search, which is judged itself.
-                    if is_own_algorithm(first_group) && first_group.first().share.is_none() {
+                    if is_own_algorithm(first_group) && first_group.first().rate_percent.is_none() {
                         comparison.missing.push(row_title);
                     }
                 }
@@ -311,7 +314,7 @@ impl Diff {
         let mut baseline_names = Vec::new();
         for difference in &self.differences {
             if let Subject::Baseline(baseline) = difference.subject
-                && difference.call != Call::Open
+                && difference.verdict != Call::Open
                 && !baseline_names.contains(&baseline.name())
             {
                 baseline_names.push(baseline.name());
@@ -324,7 +327,7 @@ impl Diff {
     #[must_use]
     pub fn render(&self) -> String {
         let mut text = String::new();
-        for changes in self.differences.chunk_by(|a, b| a.what == b.what) {
+        for changes in self.differences.chunk_by(|a, b| a.row_title == b.row_title) {
             let header = [
                 "metric",
                 "first",
@@ -339,7 +342,7 @@ impl Diff {
                 1,
                 changes.iter().map(table_row).collect(),
             );
-            text.push_str(&format!("{}\n{}", changes[0].what, table.render()));
+            text.push_str(&format!("{}\n{}", changes[0].row_title, table.render()));
         }
         if self
             .differences
@@ -393,7 +396,7 @@ fn table_row(change: &Change) -> Vec<String> {
     let is_unchanged = !change.by_second
         && ratio.is_above(1.0 - NEGLIGIBLE_CHANGE)
         && ratio.is_below(1.0 + NEGLIGIBLE_CHANGE);
-    let verdict = match change.call {
+    let verdict = match change.verdict {
         Call::Worse => "worse",
         Call::Better => "better",
         Call::Open if is_unchanged => "unchanged",
@@ -460,12 +463,12 @@ fn round_means(pairs: &[(&RunGroup<'_>, &RunGroup<'_>)]) -> Option<[Vec<f64>; 2]
 fn overall_change(before: &[f64], after: &[f64], row_count: usize) -> Option<Change> {
     let ratio = student::ratio(after, before, THROUGHPUT.alpha(row_count))?;
     Some(Change {
-        what: "all algorithms, geometric mean".to_owned(),
+        row_title: "all algorithms, geometric mean".to_owned(),
         metric: THROUGHPUT.name,
         ratio,
         repetitions: (before.len(), after.len()),
         by_second: false,
-        call: THROUGHPUT.verdict(significant_direction(&ratio)),
+        verdict: THROUGHPUT.verdict(significant_direction(&ratio)),
         loss: 1.0 - ratio.value,
         subject: Subject::Algorithm,
         medians: Some(
@@ -555,19 +558,19 @@ fn compare_metric(
             direction
         })
     });
-    let call = metric.verdict(direction);
+    let verdict = metric.verdict(direction);
     let loss = if metric.is_higher_better {
         1.0 - ratio.value
     } else {
         ratio.value - 1.0
     };
     Ok(Some(Change {
-        what: row_title.to_owned(),
+        row_title: row_title.to_owned(),
         metric: metric.name,
         ratio,
         repetitions: (before.len(), after.len()),
         by_second: !has_enough_repetitions && ratio.interval.is_some(),
-        call,
+        verdict,
         loss,
         subject: Subject::of(first_group.first()),
         medians: Some([old, new].map(metric.format)),

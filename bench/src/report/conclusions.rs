@@ -12,7 +12,7 @@ use super::{
     model::{Latency, Report, Run},
     number::{decimals, format_factor, format_rate, join_with_and, micros, percent},
     search::search_results,
-    sites::{Kind, SiteRow},
+    sites::{OperationKind, SiteRow},
     summary,
     sweep::{Panel, Sweep},
 };
@@ -215,7 +215,9 @@ fn cold_keys_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
 }
 
 fn livelock_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
-    let names = selected_names(groups, |group| group.is_safe() && group.livelocks() > 0)?;
+    let names = selected_names(groups, |group| {
+        group.is_safe() && group.livelock_count() > 0
+    })?;
     Some(format!(
         "Livelock: {names} kept retrying while almost no operation completed."
     ))
@@ -330,7 +332,7 @@ fn region_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
         .iter()
         .map(|group| SiteRow::of_group(group))
         .collect();
-    let kind_sentence = |kind: Kind| {
+    let kind_sentence = |kind: OperationKind| {
         let describe_range = |(group, rows): (&&RunGroup<'_>, &Vec<SiteRow>)| {
             let medians = rows
                 .iter()
@@ -371,7 +373,7 @@ fn region_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
             )
         })
     };
-    let sentences = Kind::ALL.into_iter().filter_map(kind_sentence);
+    let sentences = OperationKind::ALL.into_iter().filter_map(kind_sentence);
     sentences
         .chain(super::sites::best_leader_sentence(ranked_groups))
         .collect()
@@ -389,7 +391,7 @@ fn trend_sentence(sweep: &Sweep<'_>, panel: &Panel<'_>) -> Option<String> {
         else {
             continue;
         };
-        let has_collapsed = low_group.livelocks() == 0 && high_group.livelocks() > 0;
+        let has_collapsed = low_group.livelock_count() == 0 && high_group.livelock_count() > 0;
         if !has_collapsed
             && !low_group.is_ahead_of(high_group)
             && !high_group.is_ahead_of(low_group)

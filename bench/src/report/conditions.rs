@@ -41,7 +41,7 @@ pub(super) fn of_group(group: &RunGroup<'_>) -> Vec<Condition> {
             planned_time.unwrap_or_default()
         )
     });
-    let rate_phrase = match (run.share, run.rate) {
+    let rate_phrase = match (run.rate_percent, run.rate) {
         (Some(share), _) => format!("{share} % of the searched rate"),
         (None, Some(rate)) => format!("open loop at {} /s", format_thousands(rate)),
         (None, None) => "closed loop".to_owned(),

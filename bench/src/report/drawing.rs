@@ -133,7 +133,7 @@ fn series_name(run: &Run) -> String {
 
 /// Whether a run is outside any search, or is a search's result at the full rate.
 fn is_at_full_rate(run: &Run) -> bool {
-    run.share.is_none_or(|share| share == 100)
+    run.rate_percent.is_none_or(|share| share == 100)
 }
 
 /// Runs of one algorithm and setting that differ only in concurrency or rate.

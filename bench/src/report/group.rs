@@ -132,13 +132,13 @@ impl RunGroup<'_> {
     }
 
     /// The number of runs that livelocked.
-    pub(super) fn livelocks(&self) -> usize {
+    pub(super) fn livelock_count(&self) -> usize {
         self.runs.iter().filter(|run| run.livelocked).count()
     }
 
     /// Whether its operations conflicted, or it is part of a measurement of conflicts.
     pub(super) fn is_contended(&self) -> bool {
-        self.livelocks() > 0
+        self.livelock_count() > 0
             || self.optional_median(|run| run.per_operation.retries) >= MIN_CONTENDED_RETRIES
             || self.first().swept.contains(&Setting::Proposers)
     }
@@ -368,14 +368,16 @@ fn is_comparable(a: &Run, b: &Run) -> bool {
                 run.clients,
                 run.mode == Loop::Open,
                 // The rate that a search finds differs from run to run; its shares stay the same.
-                run.share,
-                run.rate.filter(|_| run.share.is_none()).map(f64::to_bits),
+                run.rate_percent,
+                run.rate
+                    .filter(|_| run.rate_percent.is_none())
+                    .map(f64::to_bits),
             ),
             (
                 run.payload,
                 run.durability as u8,
                 run.link.clone(),
-                (run.placement.clone(), run.split, run.origin),
+                (run.placement.clone(), run.split, run.report_number),
                 run.coordinator.clone(),
             ),
             (run.keys, run.zipf.to_bits(), run.read_ratio.to_bits()),

@@ -1,7 +1,8 @@
 //! Merges several reports into one, for example one per payload size.
 //!
-//! A run measured under other conditions than the first report gets an [`origin`](Run::origin). It
-//! then counts neither as a repetition of the other runs, nor is it ranked among them.
+//! A run measured under other conditions than the first report gets a
+//! [`report_number`](Run::report_number). It then counts neither as a repetition of the other runs,
+//! nor is it ranked among them.
 
 use super::{
     command::flags_of,
@@ -64,8 +65,8 @@ impl Report {
         let is_number_taken = self
             .runs
             .iter()
-            .any(|run| run.origin >= Some(report_number));
-        if is_number_taken || other.runs.iter().any(|run| run.origin.is_some()) {
+            .any(|run| run.report_number >= Some(report_number));
+        if is_number_taken || other.runs.iter().any(|run| run.report_number.is_some()) {
             return Err(JoinError::Mixed);
         }
         let (our_settings, their_settings) = (settings(self), settings(&other));
@@ -113,7 +114,7 @@ impl Report {
         self.command.push_str(&other.command);
         for mut run in other.runs {
             if !differences.is_empty() {
-                run.origin = Some(report_number);
+                run.report_number = Some(report_number);
                 // Older readers and `runs.csv` tell the reports apart by this text.
                 run.placement.push_str(&format!(", report {report_number}"));
                 run.verdict.reasons.push(format!(

@@ -19,10 +19,12 @@ pub(super) fn rank_cell(group: &RunGroup<'_>) -> String {
         None if group.ignores_reads => "writes only".into(),
         None => "of search".into(),
     };
-    match (group.livelocks(), group.runs.len()) {
+    match (group.livelock_count(), group.runs.len()) {
         (0, _) => rank,
-        (livelocks, run_count) if livelocks == run_count => format!("{rank}, livelock"),
-        (livelocks, run_count) => format!("{rank}, livelock in {livelocks} of {run_count} runs"),
+        (livelock_count, run_count) if livelock_count == run_count => format!("{rank}, livelock"),
+        (livelock_count, run_count) => {
+            format!("{rank}, livelock in {livelock_count} of {run_count} runs")
+        }
     }
 }
 
@@ -57,7 +59,8 @@ pub(super) fn distinct_title(groups: &[RunGroup<'_>], run: &Run) -> String {
     let title = run.title();
     let runs = groups.iter().map(|group| group.first());
     // The shares of a searched rate are shown together.
-    let same_title_runs = runs.filter(|other| other.title() == title && other.share == run.share);
+    let same_title_runs =
+        runs.filter(|other| other.title() == title && other.rate_percent == run.rate_percent);
     let same_title_runs: Vec<_> = same_title_runs.collect();
     let title = match same_title_runs
         .iter()

@@ -65,14 +65,16 @@ impl<'a> SearchResult<'a> {
     pub(super) fn stop_reason(&self) -> Option<String> {
         let step = limiting_step(self.deciding_search()?)?;
         let description = match step {
-            SearchStep { held: true, .. } => return None,
+            SearchStep {
+                is_sustained: true, ..
+            } => return None,
             step if step.is_measured() => "did not hold",
             _ => "could not be measured",
         };
         Some(format!(
             "{} /s {description}: {}",
             format_thousands(step.rate),
-            step.why
+            step.reason
         ))
     }
 
@@ -98,7 +100,7 @@ fn limiting_step(search: &Search) -> Option<&SearchStep> {
     let failed_steps = search
         .steps
         .iter()
-        .filter(|step| !step.held && step.rate > rate);
+        .filter(|step| !step.is_sustained && step.rate > rate);
     // Each rate is tried twice. Prefer the attempt that measured it.
     failed_steps.min_by(|a, b| {
         let by_rate = a.rate.total_cmp(&b.rate);
@@ -122,7 +124,7 @@ fn max_possible_rate(search: &Search) -> f64 {
     }
     let failed_steps = search.steps.iter().filter(|step| {
         let is_above_result = step.rate > rate;
-        is_above_result && !step.held && step.is_measured()
+        is_above_result && !step.is_sustained && step.is_measured()
     });
     let lowest_failed_rate = failed_steps.map(|step| step.rate).reduce(f64::min);
     // Higher than any rate, but finite, so that ratios stay defined.
@@ -167,13 +169,13 @@ fn share_latencies(report: &Report, variant: &str) -> Vec<ShareLatency> {
         let runs = report.runs.iter().filter(|run| run.variant() == variant);
         runs.filter(|run| run.is_safe())
     };
-    let mut percents: Vec<u32> = runs().filter_map(|run| run.share).collect();
+    let mut percents: Vec<u32> = runs().filter_map(|run| run.rate_percent).collect();
     percents.sort_unstable();
     percents.dedup();
     let latency_at_share = |percent| {
         let median_of = |select: fn(&Latency) -> u64| {
             let valid_runs = runs().filter(|run| run.verdict.valid);
-            let runs_at_share = valid_runs.filter(|run| run.share == Some(percent));
+            let runs_at_share = valid_runs.filter(|run| run.rate_percent == Some(percent));
             let times = runs_at_share
                 .map(|run| figure_or_nan(&run.latency_us, |latency| select(latency) as f64));
             let times: Vec<f64> = times.filter(|time| !time.is_nan()).collect();
@@ -200,13 +202,13 @@ mod tests {
             rate: *rate,
             throughput_ops: *rate,
             p99_us: 900,
-            held: reason.is_empty(),
+            is_sustained: reason.is_empty(),
             failure: match *reason {
                 "" => None,
                 STARVED_REASON => Some(Failure::Inconclusive),
                 _ => Some(Failure::Violated),
             },
-            why: (*reason).to_owned(),
+            reason: (*reason).to_owned(),
         };
         Search {
             algorithm: "raft".into(),
@@ -285,7 +287,7 @@ mod tests {
             serde_json::from_str(include_str!("../../testdata/report.json")).unwrap();
         report.runs.truncate(1);
         let run = &mut report.runs[0];
-        (run.share, run.check, run.verdict.valid) = (Some(90), None, true);
+        (run.rate_percent, run.check, run.verdict.valid) = (Some(90), None, true);
         let p50 = |report: &Report| share_latencies(report, &report.runs[0].algorithm)[0].p50;
         assert!(p50(&report) > 0.0);
         report.runs[0].verdict.valid = false;
@@ -308,7 +310,7 @@ mod tests {
         let mut report: Report =
             serde_json::from_str(include_str!("../../testdata/report.json")).unwrap();
         let run = &mut report.runs[0];
-        run.share = Some(90);
+        run.rate_percent = Some(90);
         run.options.insert("reads".into(), "lease".into());
         assert_eq!(share_latencies(&report, "raft:reads=lease").len(), 1);
         assert!(share_latencies(&report, "raft").is_empty());

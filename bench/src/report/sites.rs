@@ -9,12 +9,12 @@ use super::{
 
 /// The kinds of operations whose latencies are shown apart.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum OperationKind {
     Write,
     Read,
 }
 
-impl Kind {
+impl OperationKind {
     pub(super) const ALL: [Self; 2] = [Self::Write, Self::Read];
 
     pub(super) const fn label(self) -> &'static str {
@@ -69,10 +69,10 @@ impl SiteRow {
         sites.filter(|_| group.is_safe()).map(to_row).collect()
     }
 
-    pub(super) const fn latency_of(&self, kind: Kind) -> SiteLatency {
+    pub(super) const fn latency_of(&self, kind: OperationKind) -> SiteLatency {
         match kind {
-            Kind::Write => self.writes,
-            Kind::Read => self.reads,
+            OperationKind::Write => self.writes,
+            OperationKind::Read => self.reads,
         }
     }
 }
@@ -88,7 +88,7 @@ pub(super) enum Statistic {
 /// A column of the table of sites.
 pub(super) struct Column {
     pub(super) title: String,
-    kind: Kind,
+    kind: OperationKind,
     pub(super) statistic: Statistic,
 }
 
@@ -100,7 +100,7 @@ impl Column {
             ("predicted", Statistic::Predicted),
             ("p99", Statistic::P99),
         ];
-        let columns = Kind::ALL.into_iter().flat_map(|kind| {
+        let columns = OperationKind::ALL.into_iter().flat_map(|kind| {
             FIGURES.map(|(name, statistic)| Self {
                 title: format!("{} {name}", kind.label()),
                 kind,

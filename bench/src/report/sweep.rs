@@ -121,7 +121,7 @@ impl<'a> Sweep<'a> {
         let (mut panels, mut legend) = (Vec::<Panel<'a>>::new(), Legend::new());
         for group in groups {
             let run = group.first();
-            if run.is_baseline() || run.share.is_some() || !group.is_safe() {
+            if run.is_baseline() || run.rate_percent.is_some() || !group.is_safe() {
                 continue;
             }
             let (name, value) = (run.title(), run.setting(axis));
@@ -207,7 +207,7 @@ impl<'a> Sweep<'a> {
                 "Vertical bars: range of the repetitions.",
             ),
             (
-                self.groups().any(|group| group.livelocks() > 0),
+                self.groups().any(|group| group.livelock_count() > 0),
                 "×: livelock.",
             ),
             (

@@ -413,7 +413,7 @@ fn searches_are_listed_best_first_and_their_runs_are_not_ranked() {
     let run_at_share = |algorithm: &str, share, p99| {
         let mut run = Run {
             algorithm: algorithm.into(),
-            share: Some(share),
+            rate_percent: Some(share),
             rate: Some(100.0 * f64::from(share)),
             mode: model::Loop::Open,
             ..run.clone()
@@ -435,9 +435,9 @@ fn searches_are_listed_best_first_and_their_runs_are_not_ranked() {
             rate: 2.0 * rate,
             throughput_ops: rate,
             p99_us: 70_000,
-            held: false,
+            is_sustained: false,
             failure: Some(Failure::Violated),
-            why: "p99 is 70000 µs".into(),
+            reason: "p99 is 70000 µs".into(),
         }],
     };
     report.searches = vec![search("paxos", 5_000.0), search("raft", 10_000.0)];

@@ -40,7 +40,7 @@ pub(crate) fn upgrade_run(run: &mut Run) {
         run.system.get_or_insert_with(|| "etcd".to_owned());
     }
     if let Some((_, report_number)) = run.placement.rsplit_once(", report ") {
-        run.origin = run.origin.or_else(|| report_number.parse().ok());
+        run.report_number = run.report_number.or_else(|| report_number.parse().ok());
     }
     run.faults.iter_mut().for_each(upgrade_fault);
 }
@@ -69,7 +69,9 @@ pub(super) fn steps<'de, D: Deserializer<'de>>(
 ) -> Result<Vec<SearchStep>, D::Error> {
     let mut steps = Vec::<SearchStep>::deserialize(deserializer)?;
     for step in &mut steps {
-        step.failure = step.failure.or(step_failure(step.held, &step.why));
+        step.failure = step
+            .failure
+            .or(step_failure(step.is_sustained, &step.reason));
     }
     Ok(steps)
 }
@@ -135,9 +137,9 @@ mod tests {
                 rate: 500.0,
                 throughput_ops: 400.0,
                 p99_us: 12_000,
-                held: false,
+                is_sustained: false,
                 failure,
-                why: reason.into(),
+                reason: reason.into(),
             });
             let parsed: Search = from_value(json!(search)).unwrap();
             assert_eq!(parsed.steps[0].is_measured(), is_measured, "{reason}");

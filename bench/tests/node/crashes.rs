@@ -30,7 +30,7 @@ fn run_scenario<P: NodeProtocol, A: Application<P>>(
     cluster.complete_operations(1);
     cluster.converge();
     for (node, _) in cluster.running_nodes.values() {
-        assert_eq!(node.dropped().next(), None);
+        assert_eq!(node.dropped_messages().next(), None);
     }
     cluster
 }

@@ -45,7 +45,7 @@ fn has_dropped<P: Log>(cluster: &Cluster<P, CommandList>, reason: &DropReason) -
     let mut drops = cluster
         .running_nodes
         .values()
-        .flat_map(|(node, _)| node.dropped());
+        .flat_map(|(node, _)| node.dropped_messages());
     drops.any(|(_, _, drop_reason)| drop_reason == reason)
 }
 

@@ -135,7 +135,7 @@ fn bad_messages_are_counted_and_dropped() {
         let mut node = create_node(to, Options::default());
         node.receive(NodeId(from), message.to_vec());
         step_expecting_no_messages(&mut node).unwrap();
-        let (peer, count, reason) = node.dropped().next().unwrap();
+        let (peer, count, reason) = node.dropped_messages().next().unwrap();
         assert_eq!((peer, count), (NodeId(from), 1));
         reason.clone()
     };

@@ -172,7 +172,7 @@ pub struct Roster {
     pub committed: Index,
     /// The commit index of the group's leader, which a replica that catches up has yet to reach.
     /// `None` while the replica does not know it. Defaults to `committed`.
-    pub leader_committed: Option<Index>,
+    pub leader_commit_index: Option<Index>,
     /// The standing of the replica's own disk.
     pub standing: Standing,
 }
@@ -191,7 +191,7 @@ impl Roster {
             members,
             index,
             committed,
-            leader_committed: Some(committed),
+            leader_commit_index: Some(committed),
             standing,
         }
     }

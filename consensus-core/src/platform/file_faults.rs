@@ -32,7 +32,7 @@ pub trait FileFaults: Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// The error with which the operation fails.
-    fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()>;
+    fn before_operation(&self, operation: FileOperation, path: &Path) -> io::Result<()>;
 
     /// Whether the hooks apply to the file at `path` while it is open.
     fn affects(&self, _path: &Path) -> bool {
@@ -66,7 +66,7 @@ impl<F: FileFaults> FileSystem for F {
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn LogFile>> {
-        self.before(FileOperation::Create, path)?;
+        self.before_operation(FileOperation::Create, path)?;
         Ok(with_faults(self, path, RealFileSystem.create(path)?))
     }
 
@@ -75,7 +75,7 @@ impl<F: FileFaults> FileSystem for F {
     }
 
     fn unlink(&self, path: &Path) -> io::Result<Option<Box<dyn LogFile>>> {
-        self.before(FileOperation::Remove, path)?;
+        self.before_operation(FileOperation::Remove, path)?;
         RealFileSystem.unlink(path)
     }
 
@@ -84,7 +84,7 @@ impl<F: FileFaults> FileSystem for F {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.before(FileOperation::Remove, path)?;
+        self.before_operation(FileOperation::Remove, path)?;
         RealFileSystem.remove(path)
     }
 
@@ -125,17 +125,20 @@ impl<F: FileFaults> LogFile for FaultyFile<F> {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
-        self.faults.before(FileOperation::Write, &self.path)?;
+        self.faults
+            .before_operation(FileOperation::Write, &self.path)?;
         self.faults.write(&*self.file, bytes, offset)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.faults.before(FileOperation::Sync, &self.path)?;
+        self.faults
+            .before_operation(FileOperation::Sync, &self.path)?;
         self.file.sync()
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {
-        self.faults.before(FileOperation::Allocate, &self.path)?;
+        self.faults
+            .before_operation(FileOperation::Allocate, &self.path)?;
         self.file.allocate(length)
     }
 

@@ -180,8 +180,8 @@ impl<H: Hosting> Config<H> {
     pub(super) fn host_config(&self) -> HostConfig<H::Group, H::Outer> {
         HostConfig {
             node: self.node,
-            group: self.group_config.clone(),
-            hosted: self.hosted_config.clone(),
+            group_config: self.group_config.clone(),
+            hosted_config: self.hosted_config.clone(),
             reclaim_every: self.reclaim_every,
             compact_every: self.compact_every,
             snapshot_part_bytes: self.snapshot_part_bytes,

@@ -36,8 +36,8 @@ impl<A> LogAlgorithm for A where
 /// The configuration of a replica of the group `G` and of its hosted node of `P`.
 pub(crate) struct HostConfig<G: Protocol, P: Protocol> {
     pub(crate) node: NodeId,
-    pub(crate) group: G::Config,
-    pub(crate) hosted: P::Config,
+    pub(crate) group_config: G::Config,
+    pub(crate) hosted_config: P::Config,
     pub(crate) reclaim_every: usize,
     pub(crate) compact_every: usize,
     pub(crate) snapshot_part_bytes: usize,
@@ -47,8 +47,8 @@ pub(crate) struct HostConfig<G: Protocol, P: Protocol> {
 impl<G: Algorithm, P: Algorithm> Clone for HostConfig<G, P> {
     fn clone(&self) -> Self {
         Self {
-            group: self.group.clone(),
-            hosted: self.hosted.clone(),
+            group_config: self.group_config.clone(),
+            hosted_config: self.hosted_config.clone(),
             ..*self
         }
     }
@@ -238,7 +238,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
         Ok(Self {
             group: NestedProtocol::new(
-                G::recover(config.group.clone(), boot, group_records)?,
+                G::recover(config.group_config.clone(), boot, group_records)?,
                 last_lsn,
             ),
             gate: Gate::new(last_lsn),

@@ -286,7 +286,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
         self.log.make_records_contiguous();
         let records = self.log.records_after(Lsn::ZERO);
-        match P::recover(self.config.hosted.clone(), incarnation, records) {
+        match P::recover(self.config.hosted_config.clone(), incarnation, records) {
             Ok(protocol) => {
                 let (last_lsn, part_bytes) = (self.log.last_lsn, self.config.snapshot_part_bytes);
                 let mut hosted =

@@ -380,7 +380,7 @@ impl<A: Algorithm> ServiceRunner<A> {
         &mut self.outbox.requests
     }
 
-    pub(super) const fn open_calls(&self) -> usize {
+    pub(super) const fn open_call_count(&self) -> usize {
         self.open_call_count
     }
 

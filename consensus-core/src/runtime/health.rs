@@ -127,7 +127,7 @@ fn update_lag(
 ) {
     let commit_indexes_of = |roster: &Roster| match NodeBug::ReadyWhileBehind.is_planted() {
         true => (roster.committed, Some(roster.committed)),
-        false => (roster.committed, roster.leader_committed),
+        false => (roster.committed, roster.leader_commit_index),
     };
     let mut commit_indexes: Vec<_> = rosters.iter().map(commit_indexes_of).collect();
     if commit_indexes.is_empty() {

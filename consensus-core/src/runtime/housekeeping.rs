@@ -159,12 +159,12 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         };
         let pending_event_count = self.outbound.events.len() + self.effects.events.len();
         let produced_position = Position {
-            record: self.effects.last(),
-            events: self.events_delivered + pending_event_count as u64,
+            record_lsn: self.effects.last(),
+            event_count: self.events_delivered + pending_event_count as u64,
         };
         let completed_position = Position {
-            record: self.gate.durable(),
-            events: self.events_delivered - unhandled_event_count,
+            record_lsn: self.gate.durable(),
+            event_count: self.events_delivered - unhandled_event_count,
         };
         (produced_position, completed_position)
     }

@@ -191,14 +191,14 @@ impl<M> Inbox<M> {
     /// if those are empty.
     pub(super) fn take(&self, batch: &mut InputBatch<M>, readable_lanes: ReadableLanes) {
         let mut lanes = lock(&self.0.lanes);
-        if readable_lanes != ReadableLanes::Nothing && batch.control.is_empty() {
-            lanes.control.swap(&mut batch.control);
+        if readable_lanes != ReadableLanes::Nothing && batch.control_messages.is_empty() {
+            lanes.control.swap(&mut batch.control_messages);
         }
-        if readable_lanes == ReadableLanes::Everything && batch.log.is_empty() {
-            lanes.log.swap(&mut batch.log);
+        if readable_lanes == ReadableLanes::Everything && batch.log_messages.is_empty() {
+            lanes.log.swap(&mut batch.log_messages);
         }
         if !lanes.unreachable_peers.is_empty() {
-            batch.unreachable = mem::take(&mut lanes.unreachable_peers);
+            batch.unreachable_peers = mem::take(&mut lanes.unreachable_peers);
         }
         batch.dropped_messages = lanes.dropped_messages;
         batch.received_bytes = lanes.received_bytes;
@@ -229,9 +229,9 @@ pub(super) enum ReadableLanes {
 /// The input that the pump has taken but not yet handled.
 #[derive(Debug)]
 pub(super) struct InputBatch<M> {
-    pub(super) control: VecDeque<ReceivedMessage<M>>,
-    pub(super) log: VecDeque<ReceivedMessage<M>>,
-    pub(super) unreachable: SortedSet<NodeId>,
+    pub(super) control_messages: VecDeque<ReceivedMessage<M>>,
+    pub(super) log_messages: VecDeque<ReceivedMessage<M>>,
+    pub(super) unreachable_peers: SortedSet<NodeId>,
     /// The total number of messages dropped because a lane was full.
     pub(super) dropped_messages: u64,
     /// The total number of bytes received.
@@ -241,9 +241,9 @@ pub(super) struct InputBatch<M> {
 impl<M> Default for InputBatch<M> {
     fn default() -> Self {
         Self {
-            control: VecDeque::new(),
-            log: VecDeque::new(),
-            unreachable: SortedSet::new(),
+            control_messages: VecDeque::new(),
+            log_messages: VecDeque::new(),
+            unreachable_peers: SortedSet::new(),
             dropped_messages: 0,
             received_bytes: 0,
         }

@@ -370,9 +370,9 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         }
         let is_due = |deadline: Option<Time>| deadline.is_some_and(|deadline| deadline <= now);
         let is_idle = durable_lsn <= self.gate.durable()
-            && self.input.control.is_empty()
-            && (self.input.log.is_empty() || readable_lanes != ReadableLanes::Everything)
-            && self.input.unreachable.is_empty()
+            && self.input.control_messages.is_empty()
+            && (self.input.log_messages.is_empty() || readable_lanes != ReadableLanes::Everything)
+            && self.input.unreachable_peers.is_empty()
             && self.outbound.loopback.is_empty()
             && (self.requests.is_empty() || self.holds_requests())
             && !has_new_calls
@@ -455,8 +455,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             return now >= deadline || self.housekeeping.leader.is_some_and(is_other_node);
         }
         let open_call_count = match &self.service_placement {
-            ServicePlacement::Inline(runner) => runner.open_calls(),
-            ServicePlacement::OwnTask(channel, _) => channel.open_calls.load(SeqCst),
+            ServicePlacement::Inline(runner) => runner.open_call_count(),
+            ServicePlacement::OwnTask(channel, _) => channel.open_call_count.load(SeqCst),
         };
         let is_drained = now >= deadline || (open_call_count == 0 && self.requests.is_empty());
         if is_drained && self.should_resign.swap(false, SeqCst) && self.protocol.resign() {
@@ -474,7 +474,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             self.on_durable(now, durable_lsn);
             self.should_busy_poll = true;
         }
-        while let Some(node) = self.input.unreachable.pop_first() {
+        while let Some(node) = self.input.unreachable_peers.pop_first() {
             self.protocol
                 .handle(now, Input::Unreachable(node), &mut self.effects);
         }
@@ -563,7 +563,11 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             };
             self.protocol.handle(now, input, &mut self.effects);
         }
-        let message_sizes = self.input.log.iter().map(|(_, bytes, _)| u64::from(*bytes));
+        let message_sizes = self
+            .input
+            .log_messages
+            .iter()
+            .map(|(_, bytes, _)| u64::from(*bytes));
         let log_messages_max = match readable_lanes {
             ReadableLanes::Everything => self.housekeeping.space.messages_max(message_sizes),
             _ => 0,
@@ -571,8 +575,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         self.batch_input_count = 0;
         // Control messages use the batch's budget first, so that log traffic cannot starve them.
         for (lane, lane_messages_max) in [
-            (&mut self.input.control, usize::MAX),
-            (&mut self.input.log, log_messages_max),
+            (&mut self.input.control_messages, usize::MAX),
+            (&mut self.input.log_messages, log_messages_max),
         ] {
             let message_count = lane.len().min(message_budget).min(lane_messages_max);
             message_budget -= message_count;

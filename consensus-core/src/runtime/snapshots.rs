@@ -208,8 +208,8 @@ pub(super) struct SnapshotDependency {
 /// A position in a node's log records and in its protocol's events.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Position {
-    pub(super) record: Lsn,
-    pub(super) events: u64,
+    pub(super) record_lsn: Lsn,
+    pub(super) event_count: u64,
 }
 
 impl SnapshotDependency {
@@ -229,8 +229,8 @@ impl SnapshotDependency {
                 (current_snapshot, produced_position, false);
         }
         if self.is_reported
-            || completed_position.record < self.first_seen_position.record
-            || completed_position.events < self.first_seen_position.events
+            || completed_position.record_lsn < self.first_seen_position.record_lsn
+            || completed_position.event_count < self.first_seen_position.event_count
         {
             return None;
         }
@@ -250,9 +250,9 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_reported_once_its_record_is_durable_and_earlier_events_are_handled() {
-        let position = |record, events| Position {
-            record: Lsn(record),
-            events,
+        let position = |record, event_count| Position {
+            record_lsn: Lsn(record),
+            event_count,
         };
         let mut snapshot_dependency = SnapshotDependency::default();
         let id = Some(SnapshotId(7));
@@ -286,9 +286,9 @@ mod tests {
     fn old_snapshots_are_released_while_the_service_lags() {
         let mut snapshot_dependency = SnapshotDependency::default();
         let reported_snapshots = (1..=10).filter_map(|lsn| {
-            let position = |events| Position {
-                record: Lsn(lsn),
-                events,
+            let position = |event_count| Position {
+                record_lsn: Lsn(lsn),
+                event_count,
             };
             snapshot_dependency.update(
                 Some(SnapshotId(lsn.into())),

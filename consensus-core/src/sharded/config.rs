@@ -152,8 +152,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
                 let host_config = HostConfig {
                     node,
                     // The host would treat a busy rejection as a loss of leadership.
-                    group: G::never_busy(G::config(&options.group, &initial_members, node)?),
-                    hosted: C::config(&commit_options, shards, shard)?,
+                    group_config: G::never_busy(G::config(&options.group, &initial_members, node)?),
+                    hosted_config: C::config(&commit_options, shards, shard)?,
                     reclaim_every: options.reclaim_every,
                     compact_every: options.compact_every,
                     snapshot_part_bytes: options.snapshot_part,

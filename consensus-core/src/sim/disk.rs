@@ -29,8 +29,8 @@ pub enum Keep {
 /// The numbers of unsynced records that a crash kept and lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct CrashLoss {
-    pub(crate) kept: u64,
-    pub(crate) lost: u64,
+    pub(crate) kept_records: u64,
+    pub(crate) lost_records: u64,
 }
 
 /// A stored snapshot.
@@ -243,8 +243,8 @@ impl Disk {
         self.syncs_in_flight = 0;
         self.fails_next_sync = false;
         CrashLoss {
-            kept: kept_records,
-            lost: lost_records,
+            kept_records,
+            lost_records,
         }
     }
 

@@ -177,7 +177,7 @@ pub(super) fn run_subject(
         Ok(world_and_operator) => world_and_operator,
         Err(e) => return configuration_failure(outcome, &e),
     };
-    world.crash_damage = (
+    world.crash_may_lose_and_tear = (
         faults.is_enabled(FaultKind::Lost),
         faults.is_enabled(FaultKind::Torn),
     );

@@ -44,7 +44,8 @@ pub struct NodeAddress {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Ready {
     /// The node's own address.
-    pub ready: NodeAddress,
+    #[serde(rename = "ready")]
+    pub node_address: NodeAddress,
 }
 
 /// The message of the parent.
@@ -58,17 +59,19 @@ pub struct Peers {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct DiskCommand {
     /// Such as `eio 50`.
-    pub disk: String,
+    #[serde(rename = "disk")]
+    pub fault: String,
 }
 
 /// The node's response to a [`DiskCommand`].
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct DiskAnswer {
+pub struct DiskResponse {
     /// Why the command was rejected; null if it was executed.
-    pub refused: Option<String>,
+    #[serde(rename = "refused")]
+    pub rejection_reason: Option<String>,
     /// Whether the previous fault was still pending.
-    #[serde(default)]
-    pub waited: bool,
+    #[serde(rename = "waited", default)]
+    pub was_fault_pending: bool,
 }
 
 /// Kills this process when its parent exits, for any reason.
@@ -125,7 +128,10 @@ pub fn take_name() {
 
 /// Reports this node's address to the parent.
 pub fn report_ready(address: NodeAddress) -> anyhow::Result<()> {
-    print_json_line(&Ready { ready: address }).context("telling the parent that the node is ready")
+    print_json_line(&Ready {
+        node_address: address,
+    })
+    .context("telling the parent that the node is ready")
 }
 
 fn print_json_line(message: &impl Serialize) -> anyhow::Result<()> {
@@ -145,10 +151,10 @@ pub fn serve_disk_commands(
     let read_commands = move || {
         for line in std::io::stdin().lines().map_while(Result::ok) {
             let command = serde_json::from_str(&line).map_err(|error| error.to_string());
-            let result = command.and_then(|DiskCommand { disk }| execute(&disk));
-            let response = DiskAnswer {
-                waited: result == Ok(true),
-                refused: result.err(),
+            let result = command.and_then(|DiskCommand { fault }| execute(&fault));
+            let response = DiskResponse {
+                was_fault_pending: result == Ok(true),
+                rejection_reason: result.err(),
             };
             if print_json_line(&response).is_err() {
                 break;

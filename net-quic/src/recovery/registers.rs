@@ -129,7 +129,8 @@ impl RegisterSurvivors {
     /// Whether the intact nodes are a phase 1 quorum, so that no acknowledged write is lost.
     #[must_use]
     pub fn is_quorum(&self) -> bool {
-        self.quorum.is_some_and(|quorum| self.intact() >= quorum)
+        self.quorum
+            .is_some_and(|quorum| self.intact_node_count() >= quorum)
     }
 
     /// The size of a phase 1 quorum. `None` if the files that determine it are missing or damaged.
@@ -140,13 +141,13 @@ impl RegisterSurvivors {
 
     /// The number of different nodes that count towards the quorum.
     #[must_use]
-    pub fn intact(&self) -> usize {
+    pub fn intact_node_count(&self) -> usize {
         self.intact_nodes.len()
     }
 
     /// The number of keys that have a value.
     #[must_use]
-    pub const fn keys(&self) -> usize {
+    pub const fn key_count(&self) -> usize {
         self.records.len()
     }
 

@@ -80,9 +80,9 @@ impl TwoPhase {
             },
             token: Some(token),
             inquiries: Vec::new(),
-            rounds: 0,
+            retransmission_rounds: 0,
             oldest_record: OldestRecord::NONE,
-            since: self.now,
+            decided_or_begun_at: self.now,
         };
         self.coordinator.live.insert(transaction, live_transaction);
         self.arm_vote_timer(transaction, effects);
@@ -164,14 +164,15 @@ impl TwoPhase {
         let Some(node) = disconnected_nodes.first().copied() else {
             return false;
         };
-        live_transaction.rounds = live_transaction.rounds.saturating_add(1);
+        live_transaction.retransmission_rounds =
+            live_transaction.retransmission_rounds.saturating_add(1);
         let is_one_phase = matches!(live_transaction.phase, Phase::Delegated { .. });
         let backoff_exponent = if is_one_phase {
-            live_transaction.rounds
+            live_transaction.retransmission_rounds
         } else {
             0
         };
-        if live_transaction.rounds >= vote_rounds && !is_one_phase {
+        if live_transaction.retransmission_rounds >= vote_rounds && !is_one_phase {
             let reason = AbortReason::Timeout { node };
             self.decide(transaction, Outcome::Abort, reason, effects);
             return true;
@@ -213,7 +214,7 @@ impl TwoPhase {
         if has_large_work {
             // The timer and the round count so far belong to the handshake, which has a shorter
             // timeout.
-            live_transaction.rounds = 0;
+            live_transaction.retransmission_rounds = 0;
         }
         if self.config.options().one_phase
             && let [(to, boot)] = participants[..]
@@ -322,11 +323,13 @@ impl TwoPhase {
             }
             _ => (None, false),
         };
-        live_transaction.rounds = match all_working {
+        live_transaction.retransmission_rounds = match all_working {
             true => 0,
-            false => live_transaction.rounds.saturating_add(elapsed_rounds),
+            false => live_transaction
+                .retransmission_rounds
+                .saturating_add(elapsed_rounds),
         };
-        let has_timed_out = live_transaction.rounds >= max_rounds;
+        let has_timed_out = live_transaction.retransmission_rounds >= max_rounds;
         match &mut live_transaction.phase {
             Phase::Greeting { work } if has_timed_out => {
                 let is_boot_unknown = |node: &&NodeId| !self.known_boots.contains_key(node);
@@ -367,7 +370,7 @@ impl TwoPhase {
             Phase::Delegated { .. } => {
                 let timeout = self
                     .config
-                    .one_phase_timeout(work_bytes, live_transaction.rounds);
+                    .one_phase_timeout(work_bytes, live_transaction.retransmission_rounds);
                 effects.set_timer(Timer::Votes(transaction), timeout);
                 self.delegate(transaction, effects);
             }

@@ -36,11 +36,11 @@ pub(crate) struct LiveTransaction {
     /// Other clients that are waiting for the outcome.
     pub(crate) inquiries: Vec<Token>,
     /// Number of retransmission rounds of `Prepare` or of the decision.
-    pub(crate) rounds: u32,
+    pub(crate) retransmission_rounds: u32,
     /// The oldest record that this transaction depends on.
     pub(crate) oldest_record: OldestRecord,
     /// When the transaction was decided or, until then, when it began. For status reports.
-    pub(crate) since: IgnoredInEq<Time>,
+    pub(crate) decided_or_begun_at: IgnoredInEq<Time>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -122,7 +122,7 @@ impl Coordinator {
     /// Marks the recovered unacknowledged decisions as pending since `now`, the startup time.
     pub(crate) fn reset_decision_times(&mut self, now: Time) {
         for live_transaction in self.live.values_mut() {
-            *live_transaction.since = now;
+            *live_transaction.decided_or_begun_at = now;
         }
     }
 
@@ -137,7 +137,7 @@ impl Coordinator {
         self.live
             .values()
             .find(is_unconfirmed)
-            .map(|live_transaction| *live_transaction.since)
+            .map(|live_transaction| *live_transaction.decided_or_begun_at)
     }
 
     fn retain_outcome(

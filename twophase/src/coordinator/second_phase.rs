@@ -57,8 +57,8 @@ impl TwoPhase {
             reason: reason.clone(),
             unacknowledged: recipients.clone(),
         };
-        live_transaction.rounds = 0;
-        live_transaction.since = self.now;
+        live_transaction.retransmission_rounds = 0;
+        live_transaction.decided_or_begun_at = self.now;
         effects.cancel_timer(Timer::Votes(transaction));
         // The gate holds the response and the messages until a forced record is durable.
         self.write_decision(transaction, outcome, &recipients, effects);
@@ -221,7 +221,8 @@ impl TwoPhase {
     fn resend_oldest_decision(&mut self, effects: &mut Effects<Self>) {
         let oldest = self.coordinator.live.first_key_value();
         let awaits_acks = |live_transaction: &LiveTransaction| {
-            live_transaction.rounds > 0 && matches!(live_transaction.phase, Phase::Decided { .. })
+            live_transaction.retransmission_rounds > 0
+                && matches!(live_transaction.phase, Phase::Decided { .. })
         };
         if let Some(transaction) = oldest
             .filter(|(_, live_transaction)| awaits_acks(live_transaction))
@@ -235,8 +236,12 @@ impl TwoPhase {
         let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        live_transaction.rounds = live_transaction.rounds.saturating_add(1);
-        let timeout = backoff(self.config.options().resend, live_transaction.rounds);
+        live_transaction.retransmission_rounds =
+            live_transaction.retransmission_rounds.saturating_add(1);
+        let timeout = backoff(
+            self.config.options().resend,
+            live_transaction.retransmission_rounds,
+        );
         effects.set_timer(Timer::Acknowledgements(transaction), timeout);
         self.send_decision(transaction, None, effects);
     }

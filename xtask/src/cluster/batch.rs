@@ -72,7 +72,7 @@ impl Batch {
         let flags = parse_flags(arguments)?;
         let plan = &plan::build_plans(&flags, &[raft::Raft::NAME], &[], &[], 0)?[0];
         let region_names = plan.links.region_names();
-        let mut region_items: Vec<_> = match &flags.nodes_at {
+        let mut region_items: Vec<_> = match &flags.node_regions {
             Some(list) => list.split(',').map(str::to_owned).collect(),
             // A name also matches without its punctuation.
             None => region_names

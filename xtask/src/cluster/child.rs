@@ -3,7 +3,7 @@
 
 use super::hosts::{Host, open_log, read_line};
 use crate::proc::{self, Usage};
-use crate::supervised::{DiskAnswer, DiskCommand, NodeAddress, Peers, Ready};
+use crate::supervised::{DiskCommand, DiskResponse, NodeAddress, Peers, Ready};
 use anyhow::{Context as _, anyhow, bail};
 use consensus_core::NodeId;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -167,12 +167,16 @@ impl Child {
             }
             .into());
         };
-        let Ready { ready } = serde_json::from_str(&line)
+        let Ready { node_address } = serde_json::from_str(&line)
             .with_context(|| format!("node {} said {line:?}", self.node))?;
-        if ready.node != self.node {
-            bail!("node {} says that it is node {}", self.node, ready.node);
+        if node_address.node != self.node {
+            bail!(
+                "node {} says that it is node {}",
+                self.node,
+                node_address.node
+            );
         }
-        Ok(ready)
+        Ok(node_address)
     }
 
     /// Waits for the first message. Many groups, a long log or a slow disk can take minutes, so the
@@ -224,7 +228,7 @@ impl Child {
         timeout: Duration,
     ) -> anyhow::Result<bool> {
         let mut line = serde_json::to_string(&DiskCommand {
-            disk: command.to_owned(),
+            fault: command.to_owned(),
         })?;
         line.push('\n');
         let write_result = self.stdin.write_all(line.as_bytes()).await;
@@ -237,9 +241,9 @@ impl Child {
         let Some(response) = response else {
             return Ok(false);
         };
-        let response: DiskAnswer = serde_json::from_str(&response)?;
-        match response.refused {
-            None => Ok(response.waited),
+        let response: DiskResponse = serde_json::from_str(&response)?;
+        match response.rejection_reason {
+            None => Ok(response.was_fault_pending),
             Some(reason) => Err(anyhow!("node {}: {reason}", self.node)),
         }
     }

@@ -105,7 +105,7 @@ pub(super) fn build_run_report(
     evidence.rate = rate_shortfall.filter(|_| is_fault_free);
     let counts = measurements.counts;
     // Nodes on other machines do not share the cores of this one.
-    evidence.load = plan
+    evidence.processes_and_cores = plan
         .is_local()
         .then(|| (u32::from(plan.process_count()) + 1, cores()));
     evidence.check.clone_from(&observations.check);

@@ -268,7 +268,7 @@ async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::R
         }
         let probe = has_lower_bounds.then(|| SyncProbe::start(&parent_dir));
         let job = run_set.job(plan, &parent_dir);
-        let (plan_runs, error) = match flags.search {
+        let (plan_runs, error) = match flags.search_latency_bound {
             // No rate is searched for a baseline.
             Some(latency_bound) if Baseline::named(&plan.name).is_none() => {
                 let SearchOutcome {

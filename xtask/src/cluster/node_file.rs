@@ -32,7 +32,7 @@ pub(super) fn initial_member_config(
         durability: plan.durability,
         snapshot_bytes: plan.snapshot_bytes,
         election_timeout: plan.election_timeout.map(Into::into),
-        calls_open: None,
+        open_calls_max: None,
         log_memory: None,
         clients: None,
         preferred_leaders: Vec::new(),
@@ -51,9 +51,9 @@ pub(super) fn initial_member_config(
             commands: commands.to_vec(),
         }),
         supervisor: Some(Supervisor {
-            process: std::process::id(),
-            nodes: plan.process_count(),
-            breaks_disk: plan.faults.has_disk_faults(),
+            process_id: std::process::id(),
+            node_count: plan.process_count(),
+            injects_disk_faults: plan.faults.has_disk_faults(),
         }),
         peers: Vec::new(),
     }
@@ -91,7 +91,7 @@ pub(super) fn adapt_to_machine(config: &mut Config, address: IpAddr) -> Vec<Stri
     );
     config.listen.set_ip(address);
     if let Some(supervisor) = &mut config.supervisor {
-        supervisor.process = 0;
+        supervisor.process_id = 0;
     }
     files
 }

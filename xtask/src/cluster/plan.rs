@@ -404,14 +404,14 @@ fn check_flags(flags: &ClusterFlags, variants: &[Variant]) -> anyhow::Result<()>
             "--commit-delay {delay:?}: clients would time out; use at most {COMMIT_DELAY_MAX:?}"
         )));
     }
-    if flags.clients.len() > 1 && (flags.rate.is_some() || flags.search.is_some()) {
+    if flags.clients.len() > 1 && (flags.rate.is_some() || flags.search_latency_bound.is_some()) {
         return Err(refusal(
             "--clients: several numbers are for a closed loop; with --rate or --search give one",
         ));
     }
     if let Some(setting) = sweep::swept_settings(flags)
         .first()
-        .filter(|_| flags.search.is_some())
+        .filter(|_| flags.search_latency_bound.is_some())
     {
         return Err(refusal(format!(
             "--search finds one rate for each algorithm; give one value for {}",
@@ -436,12 +436,12 @@ fn check_data_placement(
             point.node_count
         )));
     }
-    if flags.site_keys > 0.0 && site_count == 0 {
+    if flags.site_key_fraction > 0.0 && site_count == 0 {
         return Err(refusal(
             "--site-keys needs sites; add --clients-at, --proposers or --regions",
         ));
     }
-    if flags.site_keys > 0.0 && point.key_count < site_count as u64 {
+    if flags.site_key_fraction > 0.0 && point.key_count < site_count as u64 {
         return Err(refusal(format!(
             "--site-keys needs a key for each of the {site_count} sites; raise --keys"
         )));
@@ -457,7 +457,7 @@ fn build_template(
     hosts: &[Spec],
     seed: u64,
 ) -> anyhow::Result<Plan> {
-    let measured_time = Duration::from_secs_f64(flags.duration);
+    let measured_time = Duration::from_secs_f64(flags.duration_seconds);
     let node_process_count = process_count(point.node_count, flags.coordinator);
     let faults = Schedule::new(&flags.fault, node_process_count, measured_time)?;
     if flags.durability == Durability::Memory && faults.restarts_nodes() {
@@ -478,10 +478,11 @@ fn build_template(
                 "--fault add cannot be combined with --regions: the new node would have no region",
             ));
         }
-        links = links
-            .with_regions(&regions.select(node_process_count, flags.clients_at.as_deref())?)?;
+        links = links.with_regions(
+            &regions.select(node_process_count, flags.client_locations.as_deref())?,
+        )?;
     }
-    let sites = match (point.proposer_count, flags.clients_at.as_deref()) {
+    let sites = match (point.proposer_count, flags.client_locations.as_deref()) {
         (Some(count), _) => sites::at_first_nodes(count, &links)?,
         (None, Some(list)) => sites::parse(list, &links)?,
         (None, None) if regions.is_some() => sites::parse("all", &links)?,
@@ -524,19 +525,19 @@ fn build_template(
         participant_count: flags
             .participants
             .filter(|count| *count != point.node_count),
-        site_keys: flags.site_keys,
+        site_keys: flags.site_key_fraction,
         window: Window {
-            warmup: Duration::from_secs_f64(flags.warmup),
+            warmup: Duration::from_secs_f64(flags.warmup_seconds),
             measured: measured_time,
             timeout: flags
-                .timeout
+                .timeout_ms
                 .map_or(DEFAULT_CLIENT_TIMEOUT, Duration::from_millis),
         },
-        scales_timeout_with_links: flags.timeout.is_none(),
+        scales_timeout_with_links: flags.timeout_ms.is_none(),
         durability: flags.durability,
         link_spec: (!link_parts.is_empty()).then(|| link_parts.join(",")),
         links,
-        snapshot_bytes: flags.snapshot,
+        snapshot_bytes: flags.snapshot_bytes,
         election_timeout: flags.election_timeout,
         worker_count: flags.workers,
         idle_poll: flags.idle_poll,

@@ -192,7 +192,7 @@ async fn search(
 
 /// Marks a run with its percentage of the searched rate.
 fn with_rate_percent(mut run: Run, rate_percent: Option<u32>) -> Run {
-    run.share = rate_percent;
+    run.rate_percent = rate_percent;
     run
 }
 
@@ -237,12 +237,15 @@ async fn measure_all(
                 runs.push(run);
                 return Ok(());
             }
-            if search.steps.last().is_some_and(|step| step.held) {
+            if search.steps.last().is_some_and(|step| step.is_sustained) {
                 break;
             }
         }
         // A lower rate may be measurable even if this one was not.
-        bisection.record_step(rate, search.steps.last().is_some_and(|step| step.held));
+        bisection.record_step(
+            rate,
+            search.steps.last().is_some_and(|step| step.is_sustained),
+        );
     }
     let Some(max_rate) = bisection.highest_sustained_rate else {
         return Ok(());
@@ -251,8 +254,8 @@ async fn measure_all(
     while let Some(rate) = bisection.next_rate() {
         let run = measure_at(Some(rate), plan.window, None).await?;
         let step = evaluate_step(&run, rate, search.bound_us);
-        bisection.record_step(rate, step.held);
-        let is_sustained = step.held;
+        bisection.record_step(rate, step.is_sustained);
+        let is_sustained = step.is_sustained;
         search.steps.push(step);
         if !run.is_safe() {
             discard_rate(search, runs, run);
@@ -483,13 +486,13 @@ mod tests {
         assert_eq!(rates, [None, Some(steps[1].rate)]);
         assert!(outcome.runs[0].verdict.valid && !outcome.runs[1].verdict.valid);
         assert_eq!(steps.len(), 2);
-        assert!(steps[0].held && steps[1].why == "broke off: node 2 has ended");
+        assert!(steps[0].is_sustained && steps[1].reason == "broke off: node 2 has ended");
         assert!(outcome.error.is_some());
         assert!(render(outcome).contains("not measured"));
 
         // After all steps and the run at the rate that was found.
         let outcome = search_aborted_at(1 + STEPS_MAX + 1 + 1).await;
-        let shares: Vec<_> = outcome.runs.iter().map(|run| run.share).collect();
+        let shares: Vec<_> = outcome.runs.iter().map(|run| run.rate_percent).collect();
         assert_eq!(shares, [None, Some(100), Some(90)]);
         assert!(outcome.search.rate.is_some(), "it had been found");
     }
@@ -538,7 +541,7 @@ mod tests {
                 full_length_run_count <= max_steps + RATE_PERCENTAGES.len(),
                 "{share}: {full_length_run_count} runs"
             );
-            let shares: Vec<_> = outcome.runs.iter().map(|run| run.share).collect();
+            let shares: Vec<_> = outcome.runs.iter().map(|run| run.rate_percent).collect();
             assert_eq!(shares, [None, Some(100), Some(90), Some(70), Some(50)]);
             assert_eq!(outcome.runs[1].rate, Some(rate));
         }
@@ -561,7 +564,7 @@ mod tests {
             Ok(run)
         };
         let outcome = search_with(measure).await;
-        let shares: Vec<_> = outcome.runs.iter().map(|run| run.share).collect();
+        let shares: Vec<_> = outcome.runs.iter().map(|run| run.rate_percent).collect();
         assert_eq!(shares, [None, Some(100), None]);
         assert_eq!(outcome.search.rate, outcome.runs[1].rate);
         let table = render(outcome);
@@ -609,28 +612,31 @@ mod tests {
     fn a_step_holds_when_it_is_valid_complete_and_fast_enough() {
         let mut run = valid_run();
         run.latency_us.p99 = 9_000;
-        assert!(evaluate_step(&run, 100.0, 10_000).held);
-        assert_eq!(evaluate_step(&run, 100.0, 8_999).why, "p99 is 9000 µs");
+        assert!(evaluate_step(&run, 100.0, 10_000).is_sustained);
+        assert_eq!(evaluate_step(&run, 100.0, 8_999).reason, "p99 is 9000 µs");
         run.timeouts = 2;
         assert_eq!(
-            evaluate_step(&run, 100.0, 10_000).why,
+            evaluate_step(&run, 100.0, 10_000).reason,
             "2 operations were not done"
         );
         run.timeouts = 0;
         (run.operations, run.aborted) = (9_800, 200);
-        assert!(evaluate_step(&run, 100.0, 10_000).held);
+        assert!(evaluate_step(&run, 100.0, 10_000).is_sustained);
         run.aborted = 300;
         assert_eq!(
-            evaluate_step(&run, 100.0, 10_000).why,
+            evaluate_step(&run, 100.0, 10_000).reason,
             "300 transactions were aborted"
         );
         run.invalidate(DefectKind::MissedRate, "rate: too slow".to_owned());
-        assert_eq!(evaluate_step(&run, 100.0, 10_000).why, "rate: too slow");
+        assert_eq!(evaluate_step(&run, 100.0, 10_000).reason, "rate: too slow");
         // A disconnected cluster gives no evidence about the system at this rate.
         let disconnection = "parted: node 1 is alone";
         run.invalidate(DefectKind::Disconnected, disconnection.to_owned());
         let step = evaluate_step(&run, 100.0, 10_000);
-        assert!(step.why == disconnection && !step.is_measured(), "{step:?}");
+        assert!(
+            step.reason == disconnection && !step.is_measured(),
+            "{step:?}"
+        );
     }
 
     #[tokio::test]

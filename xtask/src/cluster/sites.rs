@@ -13,7 +13,8 @@ pub(crate) struct Site {
     /// The name of its region, or `node 2`.
     pub(crate) name: String,
     /// The number of the node that its clients call first.
-    nearest: u16,
+    #[serde(rename = "nearest")]
+    nearest_node_id: u16,
     /// The emulated round-trip time to each node, starting with node 1.
     round_trips: Vec<Duration>,
 }
@@ -33,14 +34,14 @@ impl Site {
         let nearest_index = node_indices.min_by_key(|node| (*node != index, round_trips[*node]));
         Self {
             name,
-            nearest: nearest_index.unwrap_or_default() as u16 + 1,
+            nearest_node_id: nearest_index.unwrap_or_default() as u16 + 1,
             round_trips,
         }
     }
 
     /// The node that its clients call first.
     pub(crate) const fn nearest_node(&self) -> NodeId {
-        NodeId(self.nearest)
+        NodeId(self.nearest_node_id)
     }
 
     /// The emulated round-trip time to an initial member.
@@ -144,7 +145,7 @@ mod tests {
         let sites = parse(list, &links).map_err(|error| error.to_string())?;
         let describe = |site: Site| {
             let round_trips_ms = site.round_trips.iter().map(Duration::as_millis).collect();
-            (site.name, site.nearest, round_trips_ms)
+            (site.name, site.nearest_node_id, round_trips_ms)
         };
         Ok(sites.into_iter().map(describe).collect())
     }

@@ -63,8 +63,8 @@ pub(crate) struct ClusterFlags {
     /// over the nodes. A client calls its nearest node, follows redirects, and incurs the delay to
     /// each node that it calls
     /// [default: `all` with `--regions`; otherwise all clients call one node, without delay]
-    #[arg(long, value_name = "LIST")]
-    pub(crate) clients_at: Option<String>,
+    #[arg(id = "clients_at", long = "clients-at", value_name = "LIST")]
+    pub(crate) client_locations: Option<String>,
 
     /// Spread the clients over the first N nodes. With few `--keys`, these nodes contend with each other
     #[arg(long, value_name = "LIST", conflicts_with = "clients_at",
@@ -78,13 +78,18 @@ pub(crate) struct ClusterFlags {
 
     /// The region of each node, such as `virginia,virginia,tokyo`. Node 1 leads or coordinates
     /// [default: the regions in the order of the file]
-    #[arg(long, value_name = "LIST", requires = "regions")]
-    pub(crate) nodes_at: Option<String>,
+    #[arg(
+        id = "nodes_at",
+        long = "nodes-at",
+        value_name = "LIST",
+        requires = "regions"
+    )]
+    pub(crate) node_regions: Option<String>,
 
     /// How long a client waits for a response. After that the outcome is unknown and counts as a
     /// timeout [default: 1000, plus twenty times the longest delay of `--link` or to `--hosts`]
-    #[arg(long, value_name = "MS", value_parser = value::milliseconds)]
-    pub(crate) timeout: Option<u64>,
+    #[arg(id = "timeout", long = "timeout", value_name = "MS", value_parser = value::milliseconds)]
+    pub(crate) timeout_ms: Option<u64>,
 
     /// Open loop: start this many operations per second, whether or not earlier ones have
     /// completed. Latency is measured from the scheduled start
@@ -94,16 +99,19 @@ pub(crate) struct ClusterFlags {
     /// Find the highest open-loop rate at which the 99th percentile stays within this bound, such
     /// as `10ms`, with at most `--clients` operations in flight. Then measure at 50, 70 and 90% of
     /// that rate
-    #[arg(long, value_name = "BOUND", value_parser = value::span, conflicts_with_all = ["rate", "fault"])]
-    pub(crate) search: Option<Duration>,
+    #[arg(id = "search", long = "search", value_name = "BOUND",
+          value_parser = value::span, conflicts_with_all = ["rate", "fault"])]
+    pub(crate) search_latency_bound: Option<Duration>,
 
     /// Measurement time per run
-    #[arg(long, value_name = "SECS", default_value = "8", value_parser = value::some_seconds)]
-    pub(crate) duration: f64,
+    #[arg(id = "duration", long = "duration", value_name = "SECS",
+          default_value = "8", value_parser = value::some_seconds)]
+    pub(crate) duration_seconds: f64,
 
     /// Time under load before measurement begins
-    #[arg(long, value_name = "SECS", default_value = "2", value_parser = value::seconds_or_none)]
-    pub(crate) warmup: f64,
+    #[arg(id = "warmup", long = "warmup", value_name = "SECS",
+          default_value = "2", value_parser = value::seconds_or_none)]
+    pub(crate) warmup_seconds: f64,
 
     /// Size of a written value; the first 16 bytes make it unique. Nodes reject values over 1 MiB
     #[arg(long, value_name = "BYTES", default_value = "256",
@@ -121,8 +129,9 @@ pub(crate) struct ClusterFlags {
 
     /// Fraction of operations that use a key of their client's site; the others use any key. The keys
     /// are divided evenly among the sites of `--clients-at`, `--proposers` or `--regions`
-    #[arg(long, value_name = "F", default_value = "0", value_parser = value::share)]
-    pub(crate) site_keys: f64,
+    #[arg(id = "site_keys", long = "site-keys", value_name = "F",
+          default_value = "0", value_parser = value::share)]
+    pub(crate) site_key_fraction: f64,
 
     /// Number of nodes that a transaction touches (twophase, threephase); its key decides which. With
     /// `--shards`, the number of its keys [default: `--nodes`]
@@ -164,9 +173,10 @@ pub(crate) struct ClusterFlags {
 
     /// Bytes of commands between snapshots of a replicated log; 0 disables snapshots, so the log
     /// grows without limit
-    #[arg(long, value_name = "BYTES", default_value_t = crate::node::config::snapshot_bytes(),
+    #[arg(id = "snapshot", long = "snapshot", value_name = "BYTES",
+          default_value_t = crate::node::config::snapshot_bytes(),
           value_parser = value::size::<u64>(0..=u64::MAX))]
-    pub(crate) snapshot: u64,
+    pub(crate) snapshot_bytes: u64,
 
     /// Worker threads per node, excluding the disk thread. 0 divides a machine's cores among its
     /// nodes, with at least one each. One thread gives the lowest latency for a single client

@@ -90,8 +90,8 @@ pub(crate) struct ScenarioFlags {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ReproduceFlags {
     /// Run only the tables whose titles contain this text; docs/reproduce.md is not updated
-    #[arg(long, value_name = "TITLE", default_value = "")]
-    pub(crate) only: String,
+    #[arg(id = "only", long = "only", value_name = "TITLE", default_value = "")]
+    pub(crate) title_filter: String,
 }
 
 /// Rebuilds a report's HTML page, or merges several reports.
@@ -107,13 +107,18 @@ pub(crate) struct ReportFlags {
 
     /// Merge the runs of all given reports into a new report in this directory, for example after
     /// one `cluster` command per `--payload`. Reports of `--search` cannot be merged
-    #[arg(long, value_name = "DIR", conflicts_with = "table")]
-    pub(crate) into: Option<PathBuf>,
+    #[arg(
+        id = "into",
+        long = "into",
+        value_name = "DIR",
+        conflicts_with = "table"
+    )]
+    pub(crate) merged_directory: Option<PathBuf>,
 
     /// Also merge reports from different machines, commits or settings such as `--commit-delay`.
     /// Their runs are marked, and not ranked against each other
-    #[arg(long, requires = "into")]
-    pub(crate) mixed: bool,
+    #[arg(id = "mixed", long = "mixed", requires = "into")]
+    pub(crate) allows_mixed_conditions: bool,
 
     /// Also write the page's three charts as SVG files: report-load.svg, report-percentiles.svg and
     /// report-timeline.svg
@@ -122,8 +127,8 @@ pub(crate) struct ReportFlags {
 
     /// Count the cost of one commit for every algorithm in virtual time, and print the table of
     /// README.md. Needs no report
-    #[arg(long, conflicts_with = "directories")]
-    pub(crate) table: bool,
+    #[arg(id = "table", long = "table", conflicts_with = "directories")]
+    pub(crate) prints_cost_table: bool,
 }
 
 /// Compares two reports: prints the ratio of every metric, with its confidence interval.
@@ -139,16 +144,17 @@ pub(crate) struct ReportFlags {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct CompareFlags {
     /// The directory of the baseline report
-    #[arg(value_name = "A")]
-    pub(crate) first: PathBuf,
+    #[arg(id = "first", value_name = "A")]
+    pub(crate) first_directory: PathBuf,
 
     /// The directory of the report to compare with it
-    #[arg(value_name = "B")]
-    pub(crate) second: PathBuf,
+    #[arg(id = "second", value_name = "B")]
+    pub(crate) second_directory: PathBuf,
 
     /// Exit with status 1 if a metric of B is reported as worse by more than this percentage
-    #[arg(long, value_name = "PCT", value_parser = value::percent)]
-    pub(crate) fail_above: Option<f64>,
+    #[arg(id = "fail_above", long = "fail-above", value_name = "PCT",
+          value_parser = value::percent)]
+    pub(crate) regression_percent_max: Option<f64>,
 }
 
 /// Benchmarks other systems in interleaved runs: raft-rs, omnipaxos and openraft in one process,
@@ -273,13 +279,17 @@ mod tests {
             panic!("units are understood")
         };
         assert_eq!(
-            (flags.duration, flags.warmup, flags.timeout),
+            (
+                flags.duration_seconds,
+                flags.warmup_seconds,
+                flags.timeout_ms
+            ),
             (0.5, 1.0, Some(3000))
         );
         assert_eq!((flags.payload[0], flags.keys[0]), (65_536, 10_000));
         assert_eq!(flags.clients[..], [1000]);
         assert_eq!((flags.read_ratio[0], flags.rate), (0.95, Some(5000.0)));
-        assert_eq!(flags.snapshot, 1 << 20);
+        assert_eq!(flags.snapshot_bytes, 1 << 20);
         assert_eq!(flags.durability, Durability::Memory);
     }
 
@@ -292,9 +302,9 @@ mod tests {
             panic!("a plain run parses")
         };
         assert_eq!(flags.algorithm, "all");
-        assert_eq!((flags.nodes.as_ref(), flags.timeout), (None, None));
+        assert_eq!((flags.nodes.as_ref(), flags.timeout_ms), (None, None));
         assert_eq!(flags.clients[..], [64]);
-        assert_eq!((flags.duration, flags.warmup), (8.0, 2.0));
+        assert_eq!((flags.duration_seconds, flags.warmup_seconds), (8.0, 2.0));
         assert_eq!((flags.payload[0], flags.keys[0]), (256, 10_000));
         assert_eq!((flags.zipf[0], flags.read_ratio[0]), (0.0, 0.0));
         assert_eq!(flags.durability, Durability::Fsync);

@@ -46,12 +46,17 @@ pub(crate) struct SimFlags {
     pub(crate) whole_node: bool,
 
     /// Plant an earlier bug of the node again, to see whether the seeds find it
-    #[arg(long, value_name = "BUG", requires = "whole_node", value_parser = planted_bug_parser())]
-    pub(crate) plant: Option<NodeBug>,
+    #[arg(id = "plant", long = "plant", value_name = "BUG", requires = "whole_node",
+          value_parser = planted_bug_parser())]
+    pub(crate) planted_bug: Option<NodeBug>,
 
     /// Fail if no seed reaches one of the situations that the output lists; needs some hundred seeds
-    #[arg(long, requires = "whole_node")]
-    pub(crate) require_situations: bool,
+    #[arg(
+        id = "require_situations",
+        long = "require-situations",
+        requires = "whole_node"
+    )]
+    pub(crate) requires_full_coverage: bool,
 
     /// Number of seeds to run, starting at `--first-seed`
     #[arg(long, value_name = "N", default_value_t = 1000, conflicts_with = "seed",

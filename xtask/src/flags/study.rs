@@ -47,13 +47,13 @@ pub(crate) struct StudyFlags {
     pub(crate) regions: Option<PathBuf>,
 
     /// The regions that get a node. The study moves the best one for a leader to the front
-    #[arg(long, value_name = "LIST")]
-    pub(crate) nodes_at: Option<String>,
+    #[arg(id = "nodes_at", long = "nodes-at", value_name = "LIST")]
+    pub(crate) node_regions: Option<String>,
 
     /// How long a client waits for a response [default: 2000 in `contention`, otherwise as for
     /// `cluster`]
-    #[arg(long, value_name = "MS", value_parser = value::milliseconds)]
-    pub(crate) timeout: Option<u64>,
+    #[arg(id = "timeout", long = "timeout", value_name = "MS", value_parser = value::milliseconds)]
+    pub(crate) timeout_ms: Option<u64>,
 
     /// Multiply each study's measurement time by this factor
     #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "duration",
@@ -61,8 +61,9 @@ pub(crate) struct StudyFlags {
     pub(crate) duration_factor: u32,
 
     /// Measurement time per run; overrides each study's default
-    #[arg(long, value_name = "SECS", value_parser = value::some_seconds)]
-    pub(crate) duration: Option<f64>,
+    #[arg(id = "duration", long = "duration", value_name = "SECS",
+          value_parser = value::some_seconds)]
+    pub(crate) duration_seconds: Option<f64>,
 
     /// Repetitions of each run; overrides each study's default
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]

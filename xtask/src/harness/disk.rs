@@ -137,7 +137,7 @@ impl FaultInjectingFiles {
 }
 
 impl FileFaults for FaultInjectingFiles {
-    fn before(&self, operation: FileOperation, _: &Path) -> io::Result<()> {
+    fn before_operation(&self, operation: FileOperation, _: &Path) -> io::Result<()> {
         match operation {
             FileOperation::Create | FileOperation::Allocate if self.state().is_full => {
                 Err(Errno::NOSPC.into())

@@ -72,20 +72,20 @@ client has written the same keys.
 /// Runs `reproduce`.
 pub(crate) fn command(flags: &ReproduceFlags) -> anyhow::Result<u8> {
     let titles = titles()?;
-    let filter = flags.only.to_lowercase();
+    let filter = flags.title_filter.to_lowercase();
     if !titles
         .iter()
         .any(|title| title.to_lowercase().contains(&filter))
     {
         return Err(refusal(format!(
             "invalid --only '{}': no table has that in its title; there are: {}",
-            flags.only,
+            flags.title_filter,
             titles.join("; ")
         )));
     }
-    let (page, failed_rows) = render_page(&flags.only)?;
+    let (page, failed_rows) = render_page(&flags.title_filter)?;
     crate::output::show!("{page}");
-    if let Some(source_tree) = source_tree_in_use().filter(|_| flags.only.is_empty()) {
+    if let Some(source_tree) = source_tree_in_use().filter(|_| flags.title_filter.is_empty()) {
         let file = source_tree.join(PAGE_PATH);
         bench::report::write(&file, &page).map_err(refused)?;
         crate::output::eshowln!("wrote {}", file.display());
@@ -112,7 +112,9 @@ type MeasurementResult = Result<Vec<f64>, String>;
 /// Measures all rows, one per core at a time. Each has its own seed, so the order does not matter.
 fn measure_rows(tables: &[Table]) -> SortedMap<&str, MeasurementResult> {
     let rows = tables.iter().flat_map(|table| &table.rows);
-    let mut pending_measurements: Vec<_> = rows.filter_map(|row| row.measure.as_deref()).collect();
+    let mut pending_measurements: Vec<_> = rows
+        .filter_map(|row| row.measurement_name.as_deref())
+        .collect();
     pending_measurements.sort_unstable();
     pending_measurements.dedup();
     let (pending_measurements, results) = (
@@ -162,7 +164,7 @@ fn render_page(filter: &str) -> anyhow::Result<(String, Vec<String>)> {
         writeln!(page, "| | {} | |", table.columns.join(" | "))?;
         writeln!(page, "{}|", "|---".repeat(table.columns.len() + 2))?;
         for row in &table.rows {
-            let our_figures = match &row.measure {
+            let our_figures = match &row.measurement_name {
                 Some(measurement) => results
                     .get(measurement.as_str())
                     .cloned()
@@ -200,7 +202,10 @@ mod tests {
     #[test]
     fn unknown_title_is_rejected_and_reproduces_nothing() {
         let filter = "no such table".to_owned();
-        let error = command(&ReproduceFlags { only: filter }).expect_err("there is none");
+        let error = command(&ReproduceFlags {
+            title_filter: filter,
+        })
+        .expect_err("there is none");
         assert!(error.is::<crate::exit_status::Refusal>());
         assert!(
             error.to_string().contains(COORDINATOR_CRASH_TITLE),

@@ -19,8 +19,8 @@ pub(super) struct Table {
     #[serde(default)]
     decimals: usize,
     /// The default rule for rows.
-    #[serde(default)]
-    accept: Option<AcceptanceRules>,
+    #[serde(rename = "accept", default)]
+    default_rules: Option<AcceptanceRules>,
     #[serde(rename = "row")]
     pub(super) rows: Vec<Row>,
 }
@@ -31,11 +31,12 @@ pub(super) struct Table {
 pub(super) struct Row {
     pub(super) name: String,
     /// The measurement's name. Without one, only the published figures are shown.
-    #[serde(default)]
-    pub(super) measure: Option<String>,
-    published: Vec<Figure>,
-    #[serde(default)]
-    accept: Option<AcceptanceRules>,
+    #[serde(rename = "measure", default)]
+    pub(super) measurement_name: Option<String>,
+    #[serde(rename = "published")]
+    published_figures: Vec<Figure>,
+    #[serde(rename = "accept", default)]
+    rules: Option<AcceptanceRules>,
 }
 
 /// A published figure, or text in its place.
@@ -78,7 +79,7 @@ impl Table {
         let column_count = table.columns.len();
         for row in &table.rows {
             ensure!(
-                row.published.len() == column_count,
+                row.published_figures.len() == column_count,
                 "{}: figures are missing",
                 row.name
             );
@@ -100,27 +101,31 @@ impl Table {
     /// One cell per column: our figure, then the published one in parentheses if it differs. Ours is
     /// in italics if none is published. `our_figures` is empty for a row that is not measured.
     pub(super) fn cells(&self, row: &Row, our_figures: &[f64]) -> Vec<String> {
-        let cells = row.published.iter().enumerate().map(|(column, figure)| {
-            let published_text = match figure {
-                Figure::Number(number) => self.format_number(*number),
-                Figure::Word(word) => word.clone(),
-            };
-            match our_figures
-                .get(column)
-                .map(|value| self.format_number(*value))
-            {
-                None => format!("– ({published_text})"),
-                Some(our_text) if our_text == published_text => our_text,
-                Some(our_text) if published_text == "–" => format!("*{our_text}*"),
-                Some(our_text) => format!("{our_text} ({published_text})"),
-            }
-        });
+        let cells = row
+            .published_figures
+            .iter()
+            .enumerate()
+            .map(|(column, figure)| {
+                let published_text = match figure {
+                    Figure::Number(number) => self.format_number(*number),
+                    Figure::Word(word) => word.clone(),
+                };
+                match our_figures
+                    .get(column)
+                    .map(|value| self.format_number(*value))
+                {
+                    None => format!("– ({published_text})"),
+                    Some(our_text) if our_text == published_text => our_text,
+                    Some(our_text) if published_text == "–" => format!("*{our_text}*"),
+                    Some(our_text) => format!("{our_text} ({published_text})"),
+                }
+            });
         cells.collect()
     }
 
     /// Whether `our_figures` agree with the published figures, by the row's rules.
     pub(super) fn check_row(&self, row: &Row, our_figures: &[f64]) -> anyhow::Result<RowVerdict> {
-        if row.measure.is_none() {
+        if row.measurement_name.is_none() {
             return Ok(RowVerdict::Unchecked);
         }
         ensure!(
@@ -130,14 +135,14 @@ impl Table {
         );
         let mut verdict = RowVerdict::Unchecked;
         for (column, value) in our_figures.iter().enumerate() {
-            let rule = match row.accept.as_ref().or(self.accept.as_ref()) {
+            let rule = match row.rules.as_ref().or(self.default_rules.as_ref()) {
                 None => "=",
                 Some(AcceptanceRules::All(rule)) => rule,
                 Some(AcceptanceRules::Each(rules)) => {
                     rules.get(column).context("a rule is missing")?
                 }
             };
-            let published_figure = match &row.published[column] {
+            let published_figure = match &row.published_figures[column] {
                 Figure::Number(number) => Some(*number),
                 Figure::Word(_) => None,
             };

@@ -41,26 +41,33 @@ pub(crate) struct Run {
     /// Whether the faults stay within the algorithm's assumptions.
     pub(crate) assumptions: Assumptions,
     /// How many seeds were run.
-    pub(crate) seeds: u64,
+    #[serde(rename = "seeds")]
+    pub(crate) seed_count: u64,
     /// Simulated events of all runs.
-    pub(crate) events: u64,
+    #[serde(rename = "events")]
+    pub(crate) event_count: u64,
     /// Simulated events per second of real time, all threads together.
     pub(crate) events_per_second: f64,
     /// Client operations that finished, with a known or unknown outcome.
-    pub(crate) operations: u64,
+    #[serde(rename = "operations")]
+    pub(crate) operation_count: u64,
     /// Those with an unknown outcome.
-    pub(crate) unknown: u64,
+    #[serde(rename = "unknown")]
+    pub(crate) unknown_outcome_count: u64,
     /// How often each kind of fault took effect; zero for one that was asked for by name and never did.
-    pub(crate) faults: BTreeMap<String, u64>,
+    #[serde(rename = "faults")]
+    pub(crate) fault_counts: BTreeMap<String, u64>,
     /// How often each property was checked.
-    pub(crate) checks: BTreeMap<String, u64>,
+    #[serde(rename = "checks")]
+    pub(crate) check_counts: BTreeMap<String, u64>,
     /// How often the operator performed each action; omitted if seeds have no run with an operator.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) operator: BTreeMap<String, u64>,
+    #[serde(rename = "operator", skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) operator_action_counts: BTreeMap<String, u64>,
     /// Violated properties.
     pub(crate) violations: Vec<Violation>,
     /// Properties that were violated as expected, under faults outside of the algorithm's assumptions.
-    pub(crate) expected: Vec<Violation>,
+    #[serde(rename = "expected")]
+    pub(crate) expected_violations: Vec<Violation>,
 }
 
 /// Whether the faults of a run stay within the algorithm's assumptions.
@@ -83,7 +90,8 @@ pub(crate) struct Violation {
     /// The contradiction.
     pub(crate) detail: String,
     /// The command that replays it.
-    pub(crate) replay: String,
+    #[serde(rename = "replay")]
+    pub(crate) replay_command: String,
 }
 
 /// The figures of a run with `--whole-node`.
@@ -95,7 +103,8 @@ pub(crate) struct WholeNode {
     /// A hash of the packets, file operations and logs of all seeds, in hexadecimal.
     pub(crate) digest: String,
     /// How many seeds have reached each situation that applies to this kind of cluster.
-    pub(crate) situations: BTreeMap<String, u64>,
+    #[serde(rename = "situations")]
+    pub(crate) seeds_by_situation: BTreeMap<String, u64>,
 }
 
 impl Violation {
@@ -104,17 +113,17 @@ impl Violation {
             seed,
             property,
             detail,
-            replay,
+            replay_command,
         } = self;
         writeln!(f, "  {label} {property} (seed {seed}): {detail}")?;
-        writeln!(f, "    {replay}")
+        writeln!(f, "    {replay_command}")
     }
 }
 
 impl Run {
     /// Properties that were never checked, because no run reached a state in which they are.
     pub(crate) fn never_checked(&self) -> Vec<&str> {
-        let unchecked_properties = self.checks.iter().filter(|(_, count)| **count == 0);
+        let unchecked_properties = self.check_counts.iter().filter(|(_, count)| **count == 0);
         unchecked_properties
             .map(|(property, _)| property.as_str())
             .collect()
@@ -122,7 +131,10 @@ impl Run {
 
     /// Situations that no whole-node seed has reached.
     pub(crate) fn never_reached(&self) -> Vec<&str> {
-        let situations = self.whole_node.iter().flat_map(|run| &run.situations);
+        let situations = self
+            .whole_node
+            .iter()
+            .flat_map(|run| &run.seeds_by_situation);
         let missed_situations = situations.filter(|(_, seed_count)| **seed_count == 0);
         missed_situations
             .map(|(situation, _)| situation.as_str())
@@ -131,23 +143,23 @@ impl Run {
 
     /// Kinds of fault that were asked for and never took effect.
     pub(crate) fn never_injected(&self) -> Vec<&str> {
-        let uninjected_faults = self.faults.iter().filter(|(_, count)| **count == 0);
+        let uninjected_faults = self.fault_counts.iter().filter(|(_, count)| **count == 0);
         uninjected_faults.map(|(kind, _)| kind.as_str()).collect()
     }
 
     /// Whether faults were requested and none took effect, so that the run says nothing about them.
     pub(crate) fn is_without_faults(&self) -> bool {
-        !self.faults.is_empty() && self.faults.values().all(|count| *count == 0)
+        !self.fault_counts.is_empty() && self.fault_counts.values().all(|count| *count == 0)
     }
 
     /// Why the run proves nothing, if that is so.
     pub(crate) fn inconclusive_reason(&self) -> Option<&'static str> {
-        if self.operations == 0 {
+        if self.operation_count == 0 {
             return Some("no operation completed");
         }
-        let has_checks = self.checks.values().any(|count| *count > 0);
+        let has_checks = self.check_counts.values().any(|count| *count > 0);
         // A run that ended with a violation has been checked, whatever the counters say.
-        let has_violations = !self.violations.is_empty() || !self.expected.is_empty();
+        let has_violations = !self.violations.is_empty() || !self.expected_violations.is_empty();
         (!has_checks && !has_violations).then_some("no property was checked")
     }
 
@@ -155,10 +167,10 @@ impl Run {
     pub(crate) fn summary(&self) -> String {
         let mut summary = format!(
             "{} seeds, {} events ({:.0} per second), {} operations, {}",
-            self.seeds,
-            self.events,
+            self.seed_count,
+            self.event_count,
             self.events_per_second,
-            self.operations,
+            self.operation_count,
             match self.violations.len() {
                 0 => "no violation".to_owned(),
                 1 => "1 violation".to_owned(),
@@ -180,7 +192,7 @@ impl Run {
             ));
         }
         if self.assumptions == Assumptions::Outside {
-            let expected_violation_count = self.expected.len();
+            let expected_violation_count = self.expected_violations.len();
             summary.push_str(&format!(
                 "; outside its assumptions: {expected_violation_count} seeds end as expected of it"
             ));
@@ -208,26 +220,38 @@ impl fmt::Display for Run {
                 "  simulated  {simulated_seconds:.0} s in {real_seconds:.1} s, digest {digest}"
             )?;
         }
-        writeln!(f, "  operations of unknown outcome  {}", self.unknown)?;
-        let mut injected_faults = self.faults.clone();
+        writeln!(
+            f,
+            "  operations of unknown outcome  {}",
+            self.unknown_outcome_count
+        )?;
+        let mut injected_faults = self.fault_counts.clone();
         injected_faults.retain(|_, count| *count > 0);
         writeln!(f, "  faults injected  {}", format_counts(&injected_faults))?;
-        writeln!(f, "  properties checked  {}", format_counts(&self.checks))?;
-        if !self.operator.is_empty() {
-            writeln!(f, "  operator  {}", format_counts(&self.operator))?;
+        writeln!(
+            f,
+            "  properties checked  {}",
+            format_counts(&self.check_counts)
+        )?;
+        if !self.operator_action_counts.is_empty() {
+            writeln!(
+                f,
+                "  operator  {}",
+                format_counts(&self.operator_action_counts)
+            )?;
         }
         if let Some(whole_node) = &self.whole_node {
             writeln!(
                 f,
                 "  seeds that reached  {}",
-                format_counts(&whole_node.situations)
+                format_counts(&whole_node.seeds_by_situation)
             )?;
         }
         for violation in &self.violations {
             violation.write_with_label("VIOLATED", f)?;
         }
         // One example is enough.
-        for violation in self.expected.iter().take(1) {
+        for violation in self.expected_violations.iter().take(1) {
             violation.write_with_label("expected", f)?;
         }
         Ok(())

@@ -106,7 +106,7 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
         crate::output::eshowln!(
             "violated: {}; replay: {}",
             violation.property,
-            violation.replay
+            violation.replay_command
         );
         status = FAILED;
     }
@@ -119,7 +119,7 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
     }
     for run in &simulation.runs {
         let missed_situations = run.never_reached().join(", ");
-        if flags.require_situations && !missed_situations.is_empty() {
+        if flags.requires_full_coverage && !missed_situations.is_empty() {
             crate::output::eshowln!("no seed of {} reached: {missed_situations}", run.algorithm);
             status = FAILED;
         }
@@ -203,7 +203,8 @@ fn check_options(flags: &SimFlags, variant: &Variant, catalogue: Catalogue) -> a
 /// The run at which the playground opens: that of the first algorithm whose seed violated a property, or the
 /// first.
 fn initial_view_of(flags: &SimFlags, simulation: &Simulation) -> anyhow::Result<InitialView> {
-    let has_violations = |run: &&Run| !run.violations.is_empty() || !run.expected.is_empty();
+    let has_violations =
+        |run: &&Run| !run.violations.is_empty() || !run.expected_violations.is_empty();
     let run = simulation
         .runs
         .iter()
@@ -222,7 +223,7 @@ fn initial_view_of(flags: &SimFlags, simulation: &Simulation) -> anyhow::Result<
     }
     Ok(InitialView::Seed {
         algorithm: run.algorithm.clone(),
-        words: args,
+        arguments: args,
     })
 }
 
@@ -297,7 +298,7 @@ impl AlgorithmRun<'_> {
         if self.flags.whole_node {
             command_line.push_str(" --whole-node");
         }
-        if let Some(bug) = self.flags.plant {
+        if let Some(bug) = self.flags.planted_bug {
             command_line.push_str(&format!(" --plant {}", bug.name()));
         }
         if self.flags.coordinator == Coordinator::Replicated {
@@ -439,7 +440,7 @@ impl AlgorithmRun<'_> {
             operations: flags.operations.into(),
             faults,
             trace: flags.trace,
-            planted_bug: flags.plant,
+            planted_bug: flags.planted_bug,
         };
         let name = flags.shards.map_or(name, |_| TwoPhase::NAME);
         let (title, seeds) = (variant::canonical_name(name, self.options), self.seeds());
@@ -486,7 +487,7 @@ impl AlgorithmRun<'_> {
             simulated_seconds: simulated_time.as_secs_f64(),
             real_seconds: elapsed.as_secs_f64(),
             digest: format!("{digest:016x}"),
-            situations: seeds_by_situation,
+            seeds_by_situation,
         });
         self.report(run, progress);
     }

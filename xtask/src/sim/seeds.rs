@@ -175,16 +175,16 @@ impl SeedTotals {
             groups: None,
             whole_node: None,
             assumptions,
-            seeds: self.seeds,
-            events: self.events,
+            seed_count: self.seeds,
+            event_count: self.events,
             events_per_second: self.events as f64 / elapsed.as_secs_f64().max(1e-9),
-            operations: self.operations,
-            unknown: self.unknown_operations,
-            faults: self.faults,
-            checks: self.checks,
-            operator: self.procedure_counts,
+            operation_count: self.operations,
+            unknown_outcome_count: self.unknown_operations,
+            fault_counts: self.faults,
+            check_counts: self.checks,
+            operator_action_counts: self.procedure_counts,
             violations: with_replay_commands(self.violations, &replay_command),
-            expected: with_replay_commands(self.expected_violations, &replay_command),
+            expected_violations: with_replay_commands(self.expected_violations, &replay_command),
         }
     }
 }
@@ -201,7 +201,7 @@ fn with_replay_commands(
             seed,
             property: violation.property.to_owned(),
             detail: violation.detail,
-            replay: replay_command(seed),
+            replay_command: replay_command(seed),
         })
         .collect()
 }
@@ -226,10 +226,10 @@ mod tests {
         let run = totals.finish("x", Assumptions::Inside, elapsed, |seed| {
             format!("again {seed}")
         });
-        assert_eq!((run.seeds, run.events), (100, 100));
+        assert_eq!((run.seed_count, run.event_count), (100, 100));
         let seeds: Vec<_> = run.violations.iter().map(|failure| failure.seed).collect();
         assert_eq!(seeds, [10, 20, 30, 40, 50, 60, 70, 80, 90, 100]);
-        assert_eq!(run.violations[0].replay, "again 10");
+        assert_eq!(run.violations[0].replay_command, "again 10");
     }
 
     #[test]

@@ -143,7 +143,7 @@ impl Question {
             Study::Throughput => Topic::Throughput,
             Study::Latency => Topic::Latency,
             Study::Contention => Topic::Contention {
-                timeout_ms: study_flags.timeout.unwrap_or(CONTENTION_TIMEOUT_MS),
+                timeout_ms: study_flags.timeout_ms.unwrap_or(CONTENTION_TIMEOUT_MS),
             },
             Study::Failover => Topic::Failover {
                 downtime_ms: DOWNTIME_MS,
@@ -204,7 +204,7 @@ impl Question {
         host_count: usize,
     ) -> anyhow::Result<Vec<String>> {
         let duration = study_flags
-            .duration
+            .duration_seconds
             .unwrap_or(self.duration_s * f64::from(study_flags.duration_factor));
         let mut arguments = split_args(&format!(
             "{} --warmup {} --duration {duration} --repeat {}",
@@ -213,7 +213,7 @@ impl Question {
             study_flags.repeat.unwrap_or(self.repeat),
         ));
         let default_timeout = (self.study == Study::Contention).then_some(CONTENTION_TIMEOUT_MS);
-        if let Some(timeout_ms) = study_flags.timeout.or(default_timeout) {
+        if let Some(timeout_ms) = study_flags.timeout_ms.or(default_timeout) {
             arguments.push(format!("--timeout={timeout_ms}ms"));
         }
         match self.study {
@@ -244,7 +244,9 @@ fn placement_args(study_flags: &StudyFlags, host_count: usize) -> anyhow::Result
     let clients_arg = |site_count| format!("--clients={}", site_count * CLIENTS_PER_SITE);
     let regions_arg = match &study_flags.regions {
         Some(file) => format!("--regions={}", file.display()),
-        None if host_count == 0 || study_flags.nodes_at.is_some() => "--regions=aws5".to_owned(),
+        None if host_count == 0 || study_flags.node_regions.is_some() => {
+            "--regions=aws5".to_owned()
+        }
         None => {
             let node_count = host_count.max(3);
             return Ok(split_args(&format!(
@@ -255,7 +257,7 @@ fn placement_args(study_flags: &StudyFlags, host_count: usize) -> anyhow::Result
     };
     let nodes_at_arg = |list: &str| format!("--nodes-at={list}");
     let mut region_args = vec![regions_arg.clone()];
-    region_args.extend(study_flags.nodes_at.as_deref().map(nodes_at_arg));
+    region_args.extend(study_flags.node_regions.as_deref().map(nodes_at_arg));
     let regions = Batch::best_region_first(&region_args)?;
     Ok(vec![
         regions_arg,

@@ -140,12 +140,12 @@ fn rate_change(
     let is_certain =
         direction.is_none() || direction_beyond_noise(&conservative_estimate) == direction;
     is_certain.then(|| Change {
-        what: subject.to_owned(),
+        row_title: subject.to_owned(),
         metric: "highest rate",
         ratio,
         repetitions: (old_rates.len(), new_rates.len()),
         by_second: false,
-        call: THROUGHPUT.verdict(direction),
+        verdict: THROUGHPUT.verdict(direction),
         subject: Subject::Algorithm,
         medians: Some(medians.map(format_thousands)),
         loss: 1.0 - ratio.value,

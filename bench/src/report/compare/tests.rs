@@ -106,7 +106,7 @@ fn an_interval_needs_five_measurements_and_not_only_five_runs() {
     let cpu_change = differences.find(|difference| difference.metric == "CPU/op");
     let cpu_change = cpu_change.expect("both have measured it");
     assert_eq!(
-        (cpu_change.call, cpu_change.ratio.interval),
+        (cpu_change.verdict, cpu_change.ratio.interval),
         (Call::Open, None)
     );
     assert_eq!(cpu_change.repetitions, (2, 2));
@@ -118,7 +118,7 @@ fn ten_percent_faster_is_better_and_passes() {
     let comparison = Diff::between(&first, &second);
     assert_eq!(comparison.worse_by(0.0).count(), 0);
     let differences = comparison.differences.iter();
-    assert!(differences.filter(|d| d.call == Call::Better).count() >= 3);
+    assert!(differences.filter(|d| d.verdict == Call::Better).count() >= 3);
 }
 
 /// Simulates other programs being busy while the second report was measured.
@@ -318,7 +318,7 @@ fn two_seconds_are_too_few_to_confirm_a_small_difference() {
         report_with([94_000, 95_000]),
     );
     let comparison = Diff::between(&first, &second);
-    let verdicts: Vec<_> = comparison.differences.iter().map(|d| d.call).collect();
+    let verdicts: Vec<_> = comparison.differences.iter().map(|d| d.verdict).collect();
     assert!(!verdicts.is_empty() && verdicts.iter().all(|call| *call == Call::Open));
 }
 
@@ -342,7 +342,7 @@ fn outage_verdict(before: &[Option<f64>], after: &[Option<f64>]) -> Option<Call>
     let comparison = Diff::between(&report_with(before), &report_with(after));
     let mut differences = comparison.differences.into_iter();
     let outage = differences.find(|difference| difference.metric == "outage");
-    outage.map(|outage| outage.call)
+    outage.map(|outage| outage.verdict)
 }
 
 /// One run is unchanged, so the interval extends from it to the others.
@@ -379,7 +379,7 @@ fn search_report(rates: &[Option<f64>], reason: &str) -> Report {
     let repetitions = u32::try_from(rates.len()).unwrap();
     let mut report = report(repetitions, 1.0, 0.02, 1);
     for (run, rate) in report.runs.iter_mut().zip(rates) {
-        (run.mode, run.share, run.rate) = (Loop::Open, Some(100), *rate);
+        (run.mode, run.rate_percent, run.rate) = (Loop::Open, Some(100), *rate);
     }
     let search = |(repetition, rate): (u32, &Option<f64>)| Search {
         algorithm: "raft".into(),
@@ -390,12 +390,12 @@ fn search_report(rates: &[Option<f64>], reason: &str) -> Report {
             rate: rate.unwrap_or(100.0) * 1.05,
             throughput_ops: 100.0,
             p99_us: 12_000,
-            held: false,
+            is_sustained: false,
             failure: Some(match reason {
                 STARVED_REASON => Failure::Inconclusive,
                 _ => Failure::Violated,
             }),
-            why: reason.into(),
+            reason: reason.into(),
         }],
     };
     report.searches = (0..).zip(rates).map(search).collect();
@@ -474,7 +474,7 @@ fn search_verdicts(first: &Report, second: &Report) -> (Vec<Call>, usize) {
         .iter()
         .partition(|difference| difference.metric == "highest rate");
     (
-        rate_changes.iter().map(|rate| rate.call).collect(),
+        rate_changes.iter().map(|rate| rate.verdict).collect(),
         other_metrics.len(),
     )
 }

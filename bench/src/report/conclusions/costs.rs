@@ -91,7 +91,7 @@ impl RankedPair<'_> {
     }
 
     fn conflict_cause(&self) -> Option<String> {
-        if self.behind.livelocks() > 0 && self.behind.goodput() == 0.0 {
+        if self.behind.livelock_count() > 0 && self.behind.goodput() == 0.0 {
             return Some("retries without ever completing an operation".to_owned());
         }
         let (higher, lower) = self.clearly_higher_cost(retries_per_operation)?;

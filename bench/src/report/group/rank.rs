@@ -178,7 +178,7 @@ pub(super) fn assign_ranks(groups: &mut [RunGroup<'_>]) {
     let is_rankable = |group: &RunGroup<'_>| {
         let run = group.first();
         let is_result = group.is_valid() && group.is_safe() && !group.ignores_reads;
-        is_result && !run.is_baseline() && run.share.is_none()
+        is_result && !run.is_baseline() && run.rate_percent.is_none()
     };
     let mut unranked_indexes: Vec<_> = (0..groups.len())
         .filter(|index| is_rankable(&groups[*index]))

@@ -113,7 +113,7 @@ pub(super) fn comparison(groups: &[RunGroup<'_>]) -> Markup {
         let best_goodput = safe_groups.map(|group| group.goodput()).fold(0.0, f64::max);
         for group in cohort {
             let run = group.first();
-            let is_bad = !group.is_valid() || group.livelocks() > 0;
+            let is_bad = !group.is_valid() || group.livelock_count() > 0;
             let mut cells =
                 vec![html! { span class=[is_bad.then_some("bad")] { (rank_cell(group)) } }];
             if group.is_safe() {

@@ -226,9 +226,9 @@ pub(super) fn searches(results: &[SearchResult<'_>]) -> Part {
             ul { @for search in all_searches { @for step in &search.steps {
                 li {
                     (search.algorithm) ", " (format_thousands(step.rate)) " /s: p99 " (micros(figure_or_nan(&step.p99_us, |us| *us as f64)))
-                    @if step.held { ", held" }
-                    @else if step.is_measured() { ", did not hold: " (step.why) }
-                    @else { ", not measured: " (step.why) }
+                    @if step.is_sustained { ", held" }
+                    @else if step.is_measured() { ", did not hold: " (step.reason) }
+                    @else { ", not measured: " (step.reason) }
                 }
             } } }
         }

@@ -98,7 +98,7 @@ const TERMS: [Term; 19] = [
     ),
     (
         "livelock",
-        |group| group.livelocks() > 0,
+        |group| group.livelock_count() > 0,
         "The nodes kept retrying while almost no operation completed.",
     ),
     (

@@ -171,9 +171,9 @@ mod tests {
                 rate: 500.0,
                 throughput_ops: f64::NAN,
                 p99_us: 0,
-                held: false,
+                is_sustained: false,
                 failure: Some(Failure::Violated),
-                why: "not linearizable: a stale read".into(),
+                reason: "not linearizable: a stale read".into(),
             }],
         }];
         let parsed: Report = serde_json::from_str(&report.to_json()).unwrap();

@@ -38,9 +38,8 @@ pub struct Run {
     /// The emulated link, as given; null for the bare network.
     pub link: Option<String>,
     /// The load as a percentage of the rate that a search found; null without a search.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[doc(alias = "percent_of_searched_rate")]
-    pub share: Option<u32>,
+    #[serde(rename = "share", default, skip_serializing_if = "Option::is_none")]
+    pub rate_percent: Option<u32>,
     /// Seed of workload and emulated faults.
     pub seed: u64,
     /// Index of the repetition, from 0. Repetitions of different algorithms are interleaved.
@@ -162,9 +161,8 @@ pub struct Run {
     pub system: Option<String>,
     /// In a [joined](super::Report::join) report, the number of this run's report if its conditions
     /// differ from those of the first.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[doc(alias = "report_number")]
-    pub origin: Option<u32>,
+    #[serde(rename = "origin", default, skip_serializing_if = "Option::is_none")]
+    pub report_number: Option<u32>,
 }
 
 /// An invalid run without figures.
@@ -180,7 +178,7 @@ impl Default for Run {
             payload: 0,
             durability: Durability::Fsync,
             link: None,
-            share: None,
+            rate_percent: None,
             seed: 0,
             repetition: 0,
             keys: 0,
@@ -224,7 +222,7 @@ impl Default for Run {
             preloaded: false,
             writes_only: false,
             system: None,
-            origin: None,
+            report_number: None,
         }
     }
 }
@@ -269,7 +267,7 @@ impl Run {
             (None, Split::Whole) => variant,
             (None, split) => format!("{variant}, {split}"),
         };
-        match self.origin {
+        match self.report_number {
             None => title,
             Some(report_number) => format!("{title}, report {report_number}"),
         }

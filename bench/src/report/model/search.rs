@@ -49,15 +49,15 @@ pub struct SearchStep {
     #[serde(with = "missing")]
     pub p99_us: u64,
     /// Whether the run was valid and stayed within the bound.
-    #[doc(alias = "is_sustained")]
-    pub held: bool,
+    #[serde(rename = "held")]
+    pub is_sustained: bool,
     /// How the step failed. None if it held.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Failure>,
     /// Why the run missed the bound or could not be [measured](Self::is_measured); empty if it
     /// held.
-    #[doc(alias = "reason")]
-    pub why: String,
+    #[serde(rename = "why")]
+    pub reason: String,
 }
 
 impl SearchStep {
@@ -69,9 +69,9 @@ impl SearchStep {
             rate,
             throughput_ops: run.throughput_ops,
             p99_us: run.latency_us.p99,
-            held: failure.is_none(),
+            is_sustained: failure.is_none(),
             failure,
-            why: reason.unwrap_or_default(),
+            reason: reason.unwrap_or_default(),
         }
     }
 
@@ -79,6 +79,6 @@ impl SearchStep {
     /// too slow or too few, or the run was aborted; the rate may then hold on another machine.
     #[must_use]
     pub fn is_measured(&self) -> bool {
-        self.held || self.failure != Some(Failure::Inconclusive)
+        self.is_sustained || self.failure != Some(Failure::Inconclusive)
     }
 }

@@ -125,7 +125,8 @@ impl<'g, 'a> Results<'g, 'a> {
 
     fn contention(&self, timeout_ms: u64) -> Draft {
         let subject = format!("Writes/s with {}", phrase(self.axis, self.highest_value));
-        let livelocked_runs = self.rows_with(|group| is_usable(group) && group.livelocks() > 0);
+        let livelocked_runs =
+            self.rows_with(|group| is_usable(group) && group.livelock_count() > 0);
         let lacks_backoff = |run: &&Run| {
             run.options
                 .get("backoff")
@@ -418,7 +419,9 @@ impl Cell {
         let text = match (group, value) {
             (Some(group), None) if !is_usable(group) => "invalid".to_owned(),
             (_, None) => "–".to_owned(),
-            (Some(group), Some(value)) if measure == Measure::Goodput && group.livelocks() > 0 => {
+            (Some(group), Some(value))
+                if measure == Measure::Goodput && group.livelock_count() > 0 =>
+            {
                 format!("{} (livelock)", measure.format_value(value))
             }
             (_, Some(value)) => measure.format_value(value),

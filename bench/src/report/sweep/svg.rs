@@ -39,7 +39,7 @@ fn points(panel: &Panel<'_>, series: &Series<'_>, figure: Figure) -> Vec<Point> 
             value_index,
             median: median(&samples)?,
             range: (*samples.first()?, *samples.last()?),
-            is_livelocked: group.livelocks() > 0,
+            is_livelocked: group.livelock_count() > 0,
         })
     };
     panel

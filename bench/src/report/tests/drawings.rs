@@ -196,7 +196,7 @@ fn an_algorithm_has_one_hue_and_each_load_a_distinct_line() {
         .chain(baselines)
         .map(|(algorithm, share)| Run {
             algorithm: algorithm.into(),
-            share,
+            rate_percent: share,
             rate: share.map(|share| 100.0 * f64::from(share)),
             mode: share.map_or(model::Loop::Closed, |_| model::Loop::Open),
             ..run.clone()

@@ -284,8 +284,8 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
 
     /// For each peer whose messages were dropped since the start: how many, and the latest reason.
     /// A count that keeps growing needs an operator.
-    pub fn dropped(&self) -> impl Iterator<Item = (NodeId, u64, &DropReason)> {
-        self.peers.dropped()
+    pub fn dropped_messages(&self) -> impl Iterator<Item = (NodeId, u64, &DropReason)> {
+        self.peers.dropped_messages()
     }
 
     /// The store.

@@ -258,7 +258,7 @@ impl Peers {
         self.dropped_messages.insert(from, (count + 1, reason));
     }
 
-    pub(super) fn dropped(&self) -> impl Iterator<Item = (NodeId, u64, &DropReason)> {
+    pub(super) fn dropped_messages(&self) -> impl Iterator<Item = (NodeId, u64, &DropReason)> {
         self.dropped_messages
             .iter()
             .map(|(peer, (count, reason))| (*peer, *count, reason))

@@ -57,7 +57,7 @@ pub(in crate::runtime) struct ServiceChannel<A: Algorithm> {
     pending_bytes: AtomicU64,
     /// The log's memory limit, which applies to `pending_bytes` too.
     bytes_max: AtomicU64,
-    pub(in crate::runtime) open_calls: AtomicUsize,
+    pub(in crate::runtime) open_call_count: AtomicUsize,
     /// When the service started its current batch, or started waiting for a thread to run it, in
     /// nanoseconds. Zero while the service is idle.
     batch_started_ns: AtomicU64,
@@ -102,7 +102,7 @@ impl<A: Algorithm> ServiceChannel<A> {
             pending_event_count: AtomicUsize::new(0),
             pending_bytes: AtomicU64::new(0),
             bytes_max: AtomicU64::new(u64::MAX),
-            open_calls: AtomicUsize::new(0),
+            open_call_count: AtomicUsize::new(0),
             batch_started_ns: AtomicU64::new(0),
             lacks_thread: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
@@ -473,7 +473,9 @@ fn run_batch<A: Algorithm>(
     runner.wake(now);
     channel.queue_requests(runner.requests());
     runner.deliver_responses();
-    channel.open_calls.store(runner.open_calls(), SeqCst);
+    channel
+        .open_call_count
+        .store(runner.open_call_count(), SeqCst);
     channel.batch_started_ns.store(0, SeqCst);
     if let Some(first_urgent_at) = first_urgent_at {
         runner.counters.apply_count.add(1);
@@ -499,7 +501,7 @@ struct ExitGuard<'a, A: Algorithm>(&'a ServiceChannel<A>);
 impl<A: Algorithm> Drop for ExitGuard<'_, A> {
     fn drop(&mut self) {
         self.0.has_ended.store(true, SeqCst);
-        self.0.open_calls.store(0, SeqCst);
+        self.0.open_call_count.store(0, SeqCst);
         self.0.pump_wakeups.notify();
     }
 }

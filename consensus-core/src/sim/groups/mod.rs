@@ -90,7 +90,7 @@ pub(super) fn run_hosts(
             Ok(world_and_operator) => world_and_operator,
             Err(e) => return configuration_failure(outcome, &e),
         };
-        world.crash_damage = (
+        world.crash_may_lose_and_tear = (
             faults.is_enabled(FaultKind::Lost),
             faults.is_enabled(FaultKind::Torn),
         );
@@ -333,7 +333,7 @@ impl<'a> Hosts<'a> {
                 continue;
             }
             if previous_state.is_up && !machine_state.is_up {
-                let (_, may_tear) = world.crash_damage;
+                let (_, may_tear) = world.crash_may_lose_and_tear;
                 let has_lost_records =
                     mem::replace(&mut self.loss_counts_by_group[group], world.loss_counts)
                         != world.loss_counts;

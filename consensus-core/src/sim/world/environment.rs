@@ -102,7 +102,7 @@ pub(crate) struct Environment {
     pub(super) counts_by_node: Vec<Counts>,
     pub(crate) event_count: u64,
     /// Whether a crash may lose unsynced records, and whether it may tear them.
-    pub(crate) crash_damage: (bool, bool),
+    pub(crate) crash_may_lose_and_tear: (bool, bool),
     /// How often a crash has lost records, and torn them.
     pub(crate) loss_counts: (u64, u64),
     /// Decides on crashes at the points that a state machine marks. `None` disables them.
@@ -174,7 +174,7 @@ impl Environment {
             responses: Vec::new(),
             counts: Counts::default(),
             event_count: 0,
-            crash_damage: (true, true),
+            crash_may_lose_and_tear: (true, true),
             loss_counts: (0, 0),
             crash_rng: None,
             stopped_nodes: Vec::new(),

@@ -521,22 +521,22 @@ impl Environment {
         let node = &mut self.nodes[node_index];
         node.is_up = false;
         node.incarnation += 1;
-        let (may_lose, may_tear) = self.crash_damage;
+        let (may_lose, may_tear) = self.crash_may_lose_and_tear;
         let surviving_records = surviving_records
             .unwrap_or_else(|| node.disk.draw_loss(&mut self.disk_rng, may_lose, may_tear));
         let loss = node.disk.crash(surviving_records);
-        if loss.lost > 0 {
-            if loss.kept > 0 {
+        if loss.lost_records > 0 {
+            if loss.kept_records > 0 {
                 self.loss_counts.1 += 1;
             } else {
                 self.loss_counts.0 += 1;
             }
         }
         self.hash
-            .write_u64(loss.lost << 32 | loss.kept << 16 | node_index as u64);
+            .write_u64(loss.lost_records << 32 | loss.kept_records << 16 | node_index as u64);
         self.trace_event(Some(node_index), || What::Crashed {
-            kept: loss.kept,
-            lost: loss.lost,
+            kept: loss.kept_records,
+            lost: loss.lost_records,
         });
     }
 

@@ -24,7 +24,7 @@ pub enum Command {
     Node(NodeFlags),
     Certs(CertsFlags),
     #[command(visible_alias = "found")]
-    Init(FoundFlags),
+    Init(InitFlags),
     Inspect(InspectFlags),
     Kv(KvFlags),
     Members(MembersFlags),

@@ -116,8 +116,7 @@ impl FromStr for NodeAt {
 ///
 /// Exit status: 0 on success; 2 if the cluster cannot be created.
 #[derive(Args, Clone, Debug)]
-#[doc(alias = "InitFlags")]
-pub struct FoundFlags {
+pub struct InitFlags {
     /// The directory to create; must not exist yet
     #[arg(value_name = "DIR")]
     pub directory: PathBuf,
@@ -139,8 +138,8 @@ pub struct FoundFlags {
     pub shards: Option<u16>,
 
     /// Create no data directories; run `node --format` on each machine instead
-    #[arg(long)]
-    pub disks_later: bool,
+    #[arg(id = "disks_later", long = "disks-later")]
+    pub skips_data_directories: bool,
 }
 
 /// Changes the membership of a running cluster (raft, multipaxos), or its leader.
@@ -281,8 +280,9 @@ pub struct BackupFlags {
     pub node: Option<u16>,
 
     /// Rate limit in bytes per second
-    #[arg(long, value_name = "BYTES", default_value = "24MiB", value_parser = value::size::<u64>(1..=u64::MAX))]
-    pub per_second: u64,
+    #[arg(id = "per_second", long = "per-second", value_name = "BYTES",
+          default_value = "24MiB", value_parser = value::size::<u64>(1..=u64::MAX))]
+    pub bytes_per_second: u64,
 }
 
 /// Creates a new cluster from a backup.
@@ -364,8 +364,8 @@ pub struct RecoverFlags {
     pub survivors: Vec<PathBuf>,
 
     /// The directory for the new cluster; must not exist yet. Without it nothing is written
-    #[arg(long, value_name = "DIR", requires = "at")]
-    pub into: Option<PathBuf>,
+    #[arg(id = "into", long = "into", value_name = "DIR", requires = "at")]
+    pub destination: Option<PathBuf>,
 
     /// Node addresses, separated by commas, starting with node 1: IP addresses or host names, with
     /// ports

@@ -67,7 +67,7 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
     canonicalize_algorithm::<R>(&mut config);
     data_directory::load_stored_joins(&mut config);
     if let Some(supervisor) = config.supervisor.filter(|parent| !parent.is_remote()) {
-        crate::supervised::die_with(supervisor.process)?;
+        crate::supervised::die_with(supervisor.process_id)?;
         crate::supervised::take_name();
     }
     let is_baseline = program::is_baseline(&config.algorithm);

@@ -138,14 +138,14 @@ fn apply_settings<R: Registry, A: Runnable>(
         limit_log_memory(replicas, config);
         tracing::warn!("the new log_memory is in force");
     }
-    if new_config.calls_open != config.calls_open {
-        let open_calls_max = new_config.calls_open;
+    if new_config.open_calls_max != config.open_calls_max {
+        let open_calls_max = new_config.open_calls_max;
         let open_calls_max =
             open_calls_max.unwrap_or_else(|| runtime::Options::default().calls_open);
         for (_, replica) in replicas {
             replica.set_calls_open(open_calls_max);
         }
-        config.calls_open = new_config.calls_open;
+        config.open_calls_max = new_config.open_calls_max;
         tracing::warn!("calls_open = {open_calls_max} is in force");
     }
     if new_config.commit_delay != config.commit_delay {

@@ -79,8 +79,10 @@ async fn serve<R: Registry, A: Runnable>(
     let terminated = terminated()?;
     let mut settings = build_settings::<A>(&config, identity)?;
     settings.protocol = options;
-    let breaks_disk = config.supervisor.is_some_and(|parent| parent.breaks_disk);
-    let harness = breaks_disk.then(|| program::harness("breaks_disk"));
+    let injects_disk_faults = config
+        .supervisor
+        .is_some_and(|parent| parent.injects_disk_faults);
+    let harness = injects_disk_faults.then(|| program::harness("breaks_disk"));
     let faulty_disk = harness
         .transpose()
         .map_err(refusal)?
@@ -229,7 +231,7 @@ fn build_settings<A: Runnable>(config: &Config, identity: Identity) -> anyhow::R
         .map(|node| (node, UNKNOWN_ADDRESS));
     let cluster = identity.name().cluster;
     let mut runtime = runtime::Options::default();
-    runtime.calls_open = config.calls_open.unwrap_or(runtime.calls_open);
+    runtime.calls_open = config.open_calls_max.unwrap_or(runtime.calls_open);
     runtime.idle_poll = config.idle_poll.map_or(runtime.idle_poll, Into::into);
     if config.apply_apart {
         runtime.placement = runtime::Placement::Apart;

@@ -40,7 +40,7 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
     };
     let mut options = BackupOptions::default();
     options.node = flags.node.map(NodeId);
-    options.bytes_per_second = flags.per_second;
+    options.bytes_per_second = flags.bytes_per_second;
     options.nodes_down_max = flags.nodes_down;
     // On a signal, delete the partial file, which contains user data.
     reach::run_stoppable(async {

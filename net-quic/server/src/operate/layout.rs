@@ -2,7 +2,7 @@
 
 use crate::{
     exit_status::{DONE, refusal, refused},
-    flags::FoundFlags,
+    flags::InitFlags,
     names,
     node::{SHARDED, config, initial_options_line, write_group_count},
     program,
@@ -24,7 +24,7 @@ use std::{
 ///
 /// # Errors
 /// A refusal if the cluster cannot be created.
-pub(crate) fn init<R: Registry>(flags: &FoundFlags) -> anyhow::Result<u8> {
+pub(crate) fn init<R: Registry>(flags: &InitFlags) -> anyhow::Result<u8> {
     let (dir, hosts) = (&flags.directory, &flags.at.at);
     let algorithm = names::known(&flags.algorithm, &R::names()).ok_or_else(|| {
         let (requested_name, known_names) = (&flags.algorithm, R::names().join(", "));
@@ -51,7 +51,7 @@ pub(crate) fn init<R: Registry>(flags: &FoundFlags) -> anyhow::Result<u8> {
     let extra_lines = shards_line.unwrap_or_default() + initial_options_line(algorithm);
     write_node_files(&cluster, dir, (algorithm, &extra_lines), hosts)?;
     show_start_commands(dir, hosts);
-    if flags.disks_later {
+    if flags.skips_data_directories {
         remove_data_directories(&cluster, dir, hosts.len()).map_err(refused)?;
         crate::output::showln!(
             "first format each node's disk on its machine: run the same command with --format"

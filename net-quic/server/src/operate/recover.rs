@@ -59,7 +59,7 @@ pub(crate) fn recover<R: Registry>(flags: &RecoverFlags) -> anyhow::Result<u8> {
     {
         return Ok(INTERRUPTED);
     }
-    if let (Some((cluster, groups)), Some(destination)) = (create_result?, &flags.into) {
+    if let (Some((cluster, groups)), Some(destination)) = (create_result?, &flags.destination) {
         layout::finish_with_groups(&cluster, destination, (algorithm, &groups), &flags.at)?;
     }
     Ok(DONE)
@@ -136,7 +136,7 @@ impl Visitor for RecoverVisitor<'_> {
             .map_err(unreadable_directory_error)
             .and_then(|scan| match scan {
                 Survivors::Single(scan) => {
-                    report_damage(&scan, flags.into.is_some())?;
+                    report_damage(&scan, flags.destination.is_some())?;
                     report_survivors(&scan.survivors)?;
                     create_if_requested::<A>(
                         flags,
@@ -168,7 +168,7 @@ pub(super) fn create_if_requested<A: Runnable>(
     groups: Vec<GroupId>,
     source: Source<'_>,
 ) -> anyhow::Result<Option<RecoveredCluster>> {
-    let Some(destination) = &flags.into else {
+    let Some(destination) = &flags.destination else {
         return Ok(None);
     };
     let is_lossless = matches!(source, Source::Registers(survivors) if survivors.is_quorum());

@@ -24,11 +24,11 @@ pub(super) fn recover(
         .map_or("unknown".to_owned(), |size| size.to_string());
     showln!(
         "intact nodes: {}; phase 1 quorum: {quorum_size}",
-        survivors.intact()
+        survivors.intact_node_count()
     );
     showln!(
         "kept: the newest value of each of {} keys",
-        survivors.keys()
+        survivors.key_count()
     );
     if survivors.is_quorum() {
         showln!("no acknowledged write is lost, if these are the nodes' latest directories");

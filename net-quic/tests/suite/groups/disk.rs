@@ -63,7 +63,7 @@ impl FaultyFiles {
 }
 
 impl FileFaults for FaultyFiles {
-    fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
+    fn before_operation(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         let directory = path.parent().and_then(Path::file_name);
         let group: Option<u32> = directory.and_then(|name| name.to_str()?.parse().ok());
         let is_snapshot = path.extension() == Some(OsStr::new("snapshot"));

@@ -26,7 +26,7 @@ impl HangingDisk {
 }
 
 impl FileFaults for HangingDisk {
-    fn before(&self, operation: FileOperation, _: &Path) -> io::Result<()> {
+    fn before_operation(&self, operation: FileOperation, _: &Path) -> io::Result<()> {
         if operation == FileOperation::Sync {
             let is_hanging = self.0.0.lock().unwrap();
             drop(

@@ -58,7 +58,8 @@ struct Assignment {
 struct Summary {
     journal_bytes: u64,
     /// The most common reason for which nodes rejected operations.
-    refused: Option<String>,
+    #[serde(rename = "refused")]
+    most_common_rejection: Option<String>,
 }
 
 /// The generators of a run. Dropping them closes their input, upon which they exit.
@@ -147,7 +148,7 @@ impl Generators {
             load.records
                 .replay(&journal, load.clients)
                 .with_context(context)?;
-            if let Some(reason) = summary.refused {
+            if let Some(reason) = summary.most_common_rejection {
                 load.refusals.note(&reason);
             }
         }
@@ -245,7 +246,7 @@ pub(crate) fn command(directory: &Path) -> anyhow::Result<u8> {
     let journal = load.records.take_journal();
     let summary = Summary {
         journal_bytes: journal.len() as u64,
-        refused: load.refusals.most_common(),
+        most_common_rejection: load.refusals.most_common(),
     };
     write_output(&[&serde_json::to_vec(&summary)?, b"\n", &journal])?;
     Ok(DONE)

@@ -23,16 +23,23 @@ pub(crate) struct LoadSpec {
     workload: Workload,
     #[serde(with = "WindowFields")]
     window: Window,
-    nodes: u16,
-    processes: u16,
-    groups: u32,
-    shards: Option<u16>,
-    clients: u32,
+    #[serde(rename = "nodes")]
+    node_count: u16,
+    #[serde(rename = "processes")]
+    process_count: u16,
+    #[serde(rename = "groups")]
+    group_count: u32,
+    #[serde(rename = "shards")]
+    shard_count: Option<u16>,
+    #[serde(rename = "clients")]
+    client_count: u32,
     sites: Vec<Site>,
     rate: Option<f64>,
     slack: Duration,
-    faults: usize,
-    check: bool,
+    #[serde(rename = "faults")]
+    fault_count: usize,
+    #[serde(rename = "check")]
+    checks_history: bool,
     options: LoadOptions,
 }
 
@@ -75,19 +82,19 @@ impl LoadSpec {
             workload: plan.workload,
             window: plan.window,
             // On shards, a transaction has this many keys.
-            nodes: plan
+            node_count: plan
                 .shard_count
                 .and(plan.participant_count)
                 .unwrap_or(plan.node_count),
-            processes: plan.process_count(),
-            groups: plan.group_count,
-            shards: plan.shard_count,
-            clients: plan.client_count,
+            process_count: plan.process_count(),
+            group_count: plan.group_count,
+            shard_count: plan.shard_count,
+            client_count: plan.client_count,
             sites: plan.sites.clone(),
             rate: plan.rate,
             slack,
-            faults: plan.faults.faults.len(),
-            check: plan.checks_history,
+            fault_count: plan.faults.faults.len(),
+            checks_history: plan.checks_history,
         }
     }
 
@@ -104,32 +111,33 @@ impl LoadSpec {
                 let connection_count = client_count.div_ceil(CLIENTS_PER_CONNECTION);
                 (0..connection_count).map(|_| connect(link)).collect()
             };
-        let groups = match self.shards {
-            Some(shard_count) => Groups::of_shards(shard_count, self.processes),
-            None => Groups::new(self.groups, self.processes),
+        let groups = match self.shard_count {
+            Some(shard_count) => Groups::of_shards(shard_count, self.process_count),
+            None => Groups::new(self.group_count, self.process_count),
         };
         let nearest_nodes: Vec<_> = self.sites.iter().map(Site::nearest_node).collect();
-        let groups = groups.with_sites(&nearest_nodes, self.clients);
-        let mut caller = Connections::new(&open_connections(self.clients, None)?, &groups.ids());
+        let groups = groups.with_sites(&nearest_nodes, self.client_count);
+        let mut caller =
+            Connections::new(&open_connections(self.client_count, None)?, &groups.ids());
         for site in &self.sites {
-            let client_count = self.clients.div_ceil(self.sites.len() as u32);
+            let client_count = self.client_count.div_ceil(self.sites.len() as u32);
             caller.add_site(
                 &open_connections(client_count, site.link()?.as_ref())?,
                 &groups.ids(),
             );
         }
-        let records = RecordShards::new(self.window, self.check, cores() as usize);
+        let records = RecordShards::new(self.window, self.checks_history, cores() as usize);
         Ok(Load {
             contract: self.contract,
             workload: self.workload,
-            clients: self.clients,
+            clients: self.client_count,
             rate: self.rate,
             window: self.window,
             slack: self.slack,
             caller: caller.with_options(self.options),
-            outages: Arc::new(Outages::new(self.faults, groups.parts())),
+            outages: Arc::new(Outages::new(self.fault_count, groups.parts())),
             groups,
-            nodes: self.nodes,
+            nodes: self.node_count,
             records: records.with_sites(self.sites.len()),
             refusals: Refusals::default(),
             backlog: Backlog::default(),

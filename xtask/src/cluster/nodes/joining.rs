@@ -54,7 +54,7 @@ impl Nodes {
         {
             // The only initial member cannot rejoin through itself. As `node --rejoin` does, list
             // the nodes that were added since.
-            supervisor.nodes = self.addresses.keys().map(|node| node.0).max().unwrap_or(1);
+            supervisor.node_count = self.addresses.keys().map(|node| node.0).max().unwrap_or(1);
         }
         config.listen = self.addresses[&node];
         self.launch(&config).await

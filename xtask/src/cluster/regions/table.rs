@@ -59,7 +59,9 @@ impl Table {
             file::parse(&bytes.map_err(refused)?)
         };
         let table = table
-            .and_then(|table| table.place_nodes(flags.nodes_at.as_deref(), flags.nodes.is_some()))
+            .and_then(|table| {
+                table.place_nodes(flags.node_regions.as_deref(), flags.nodes.is_some())
+            })
             .map_err(|error| refusal(format!("{source}: {error}")))?;
         Ok(Some(Self { source, ..table }))
     }

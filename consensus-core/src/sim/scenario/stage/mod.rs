@@ -399,7 +399,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         }
         node.disk.fails_next_sync = true;
         // Take the harder case, in which no unsynced record survives.
-        self.world.crash_damage = (true, false);
+        self.world.crash_may_lose_and_tear = (true, false);
         let target_lsn = self.world.nodes[node_index].disk.start_sync();
         self.world
             .driver()

@@ -75,7 +75,7 @@ impl Config {
         if self.node == 0 {
             problems.push("node = 0: nodes are numbered from 1".to_owned());
         }
-        if self.calls_open == Some(0) {
+        if self.open_calls_max == Some(0) {
             problems.push("calls_open = 0: the node would reject every call".to_owned());
         }
         if let Some(bytes) = self.log_memory.filter(|bytes| *bytes < 1 << 20) {

@@ -104,11 +104,12 @@ pub struct Config {
     pub election_timeout: Option<Span>,
     /// Maximum number of calls in flight per group. `None` for the runtime's default.
     #[serde(
+        rename = "calls_open",
         default,
         deserialize_with = "units::some_count",
         skip_serializing_if = "Option::is_none"
     )]
-    pub calls_open: Option<usize>,
+    pub open_calls_max: Option<usize>,
     /// Bytes of each replicated log that stay in memory. None: the default of the library.
     #[serde(
         default,
@@ -326,7 +327,7 @@ impl Config {
     #[doc(alias = "initial_members")]
     pub fn founders(&self) -> Vec<NodeId> {
         let mut nodes: Vec<_> = match self.supervisor {
-            Some(supervisor) => (1..=supervisor.nodes).map(NodeId).collect(),
+            Some(supervisor) => (1..=supervisor.node_count).map(NodeId).collect(),
             None => self.peers.iter().map(|peer| NodeId(peer.node)).collect(),
         };
         nodes.sort_unstable();
@@ -338,7 +339,7 @@ impl Config {
     pub fn nodes(&self) -> u16 {
         let peer_count = u16::try_from(self.peers.len()).unwrap_or(u16::MAX);
         self.supervisor
-            .map_or(peer_count, |supervisor| supervisor.nodes)
+            .map_or(peer_count, |supervisor| supervisor.node_count)
     }
 
     /// The durability setting in the library's terms.

@@ -148,7 +148,7 @@ fn values_take_the_units_of_flags() {
     assert_eq!(config.log_memory, Some(8 << 20));
     assert_eq!(config.snapshot_bytes, 64 << 20);
     assert_eq!(
-        (config.clients, config.calls_open),
+        (config.clients, config.open_calls_max),
         (Some(2000), Some(1000))
     );
     assert_eq!(
@@ -407,9 +407,9 @@ fn a_serialized_configuration_reads_back_unchanged() {
     let mut config = read_config("round", VALID_CONFIG).expect("it is good");
     config.peers.clear();
     config.supervisor = Some(Supervisor {
-        process: 7,
-        nodes: 3,
-        breaks_disk: true,
+        process_id: 7,
+        node_count: 3,
+        injects_disk_faults: true,
     });
     config.election_timeout = Some(Duration::from_millis(1_500).into());
     config.link = Some(Link {

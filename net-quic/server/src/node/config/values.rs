@@ -100,12 +100,14 @@ pub struct Link {
 pub struct Supervisor {
     /// The supervisor's process ID; the node exits when that process does. Zero if the supervisor
     /// is on another machine: the node then exits when its standard input closes.
-    pub process: u32,
+    #[serde(rename = "process")]
+    pub process_id: u32,
     /// How many nodes it starts, numbered from 1.
-    pub nodes: u16,
+    #[serde(rename = "nodes")]
+    pub node_count: u16,
     /// Whether it may inject faults into this node's disk.
-    #[serde(default)]
-    pub breaks_disk: bool,
+    #[serde(rename = "breaks_disk", default)]
+    pub injects_disk_faults: bool,
 }
 
 /// A node of the cluster.
@@ -193,6 +195,6 @@ impl From<Disk> for String {
 impl Supervisor {
     /// Whether the supervisor runs on another machine.
     pub const fn is_remote(&self) -> bool {
-        self.process == 0
+        self.process_id == 0
     }
 }
