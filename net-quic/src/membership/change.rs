@@ -283,7 +283,7 @@ impl Change {
             Self::Promote(node) => membership
                 .members
                 .get(node)
-                .is_some_and(|member_info| member_info.votes),
+                .is_some_and(|member_info| member_info.is_voter),
             Self::Remove(node) => !membership.members.contains_key(node),
             Self::Move(node, address) => {
                 let member_info = membership.members.get(node);
@@ -307,13 +307,13 @@ impl Change {
         let voter_count = membership
             .members
             .values()
-            .filter(|member_info| member_info.votes)
+            .filter(|member_info| member_info.is_voter)
             .count();
         match membership.members.get(&node) {
             Some(_) if self.promotes_lost_disk(membership) => Some(Obstacle::NotReadmitted(node)),
             Some(_) if is_addition => Some(Obstacle::IdInUse(node)),
             None if !is_addition => Some(Obstacle::NotAMember(node)),
-            Some(member_info) if member_info.votes && voter_count == 1 => {
+            Some(member_info) if member_info.is_voter && voter_count == 1 => {
                 Some(Obstacle::OnlyVoter(node))
             }
             _ => None,

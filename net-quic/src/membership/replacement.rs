@@ -171,7 +171,7 @@ impl<'a> DiskReplacement<'a> {
             .memberships
             .values()
             .flat_map(|membership| &membership.members);
-        let voters = members.filter(|(node, info)| **node != self.node && info.votes);
+        let voters = members.filter(|(node, info)| **node != self.node && info.is_voter);
         voters
             .filter_map(|(node, info)| Some((*node, info.address.clone()?)))
             .collect()
@@ -207,7 +207,7 @@ impl<'a> DiskReplacement<'a> {
             let voters = membership
                 .members
                 .iter()
-                .filter(|(other_node, info)| **other_node != node && info.votes);
+                .filter(|(other_node, info)| **other_node != node && info.is_voter);
             (*group, voters.map(|(other_node, _)| *other_node).collect())
         };
         let voters_by_group = self.memberships.iter().map(other_voters_of).collect();

@@ -21,7 +21,7 @@ type StatusResult = Result<NodeStatus, CallError>;
 #[non_exhaustive]
 pub struct MemberInfo {
     /// False for a learner.
-    pub votes: bool,
+    pub is_voter: bool,
     /// Its disk ID. The log has none for an initial member.
     pub disk: Option<DiskId>,
     /// Its address. The log has none for an initial member that has not moved.
@@ -76,7 +76,7 @@ impl Membership {
             let member_reports = member_reports
                 .filter_map(|members| members.all().find(|other| other.node == member.node));
             let info = MemberInfo {
-                votes: is_voter,
+                is_voter,
                 disk: member.disk.as_deref().and_then(parse_disk),
                 address: member.address.as_ref().and_then(|text| text.parse().ok()),
                 recorded_disks: member_reports

@@ -151,7 +151,7 @@ pub struct MembersFlags {
     pub nodes: Nodes,
 
     #[command(flatten)]
-    pub what: MembersChange,
+    pub change: MembersChange,
 
     /// Change only this group, if the nodes have several; by default all are changed. With several
     /// groups, `--lead` and `--cluster` require it

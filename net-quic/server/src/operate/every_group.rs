@@ -77,7 +77,7 @@ pub(super) async fn transfer_leadership(
 fn leadership_obstacle(membership: &Membership, node: NodeId) -> Option<String> {
     match membership.members.get(&node) {
         None => Some(Obstacle::NotAMember(node).to_string()),
-        Some(member_info) if !member_info.votes => Some(format!(
+        Some(member_info) if !member_info.is_voter => Some(format!(
             "node {node} does not vote yet: first `members --promote {node}`"
         )),
         Some(_) => None,

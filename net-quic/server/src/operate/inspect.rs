@@ -123,7 +123,7 @@ impl Members {
                 membership
                     .members
                     .get(*node)
-                    .is_some_and(|member_info| member_info.votes)
+                    .is_some_and(|member_info| member_info.is_voter)
             };
             for node in membership.left_out.iter().filter(is_voter) {
                 *inactive_voter_group_counts.entry(*node).or_default() += 1;
@@ -133,7 +133,7 @@ impl Members {
             .into_iter()
             .flat_map(|membership| membership.members);
         let addresses = members.map(|(node, member_info)| {
-            if !member_info.votes {
+            if !member_info.is_voter {
                 *learner_group_counts.entry(node).or_default() += 1;
             }
             (node, member_info.address)

@@ -58,7 +58,7 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
                 newcomer::clear_attempt_marker(&reach.config, node);
             }
         };
-        let action = &flags.what;
+        let action = &flags.change;
         let message = if let (Some(host), Some((_, reach))) = (&action.add, &config_and_reach) {
             newcomer::add(&client, &groups, &reach.config, host, CHANGE_TIMEOUT).await?
         } else if let Some(node) = action.promote {
@@ -115,12 +115,12 @@ pub(super) async fn change_groups(
 /// # Errors
 /// A refusal that names the API call to use.
 fn reject_service_managed_changes(flags: &MembersFlags) -> anyhow::Result<()> {
-    if flags.what.add.is_some() {
+    if flags.change.add.is_some() {
         return Err(refusal(
             "a service adds its nodes itself: call `ClusterDir::join` at the new node",
         ));
     }
-    if flags.what.moved.is_some() {
+    if flags.change.moved.is_some() {
         return Err(refusal(
             "a service manages its own addresses: call `ClusterDir::join` on the node with its new \
              address. For an initial member, change the addresses passed to `ClusterDir` on every \
@@ -251,7 +251,7 @@ async fn has_logged_address(client: &Client, groups: &[GroupId], node: NodeId) -
 /// The groups to change: all of them, unless one is named. A leadership transfer applies to a
 /// single group.
 fn target_groups(config: &Config, flags: &MembersFlags) -> anyhow::Result<Vec<GroupId>> {
-    match (flags.group, flags.what.lead) {
+    match (flags.group, flags.change.lead) {
         (None, None) => Ok(config.group_ids().collect()),
         (requested_group, _) => Ok(vec![reach::select_group(config, requested_group)?]),
     }

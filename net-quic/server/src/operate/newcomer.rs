@@ -60,7 +60,7 @@ pub async fn add(
             membership
                 .members
                 .get(node_id)
-                .is_some_and(|member_info| member_info.votes)
+                .is_some_and(|member_info| member_info.is_voter)
         };
         if memberships.iter().all(is_voter_in) {
             return Ok(format!(

@@ -43,16 +43,16 @@ pub(crate) fn check_kv<R: Registry>(flags: &KvFlags) -> anyhow::Result<()> {
 
 pub(crate) fn check_members<R: Registry>(flags: &MembersFlags) -> anyhow::Result<()> {
     // `--move` explains how to change the address of a fixed member.
-    let (Some(config_path), None) = (&flags.nodes.config, &flags.what.moved) else {
+    let (Some(config_path), None) = (&flags.nodes.config, &flags.change.moved) else {
         return Ok(());
     };
     let config = Config::read(config_path)?;
     let algorithm = &config.algorithm;
     match config.shards {
-        Some(_) if flags.what.add.is_some() => Err(refusal(
+        Some(_) if flags.change.add.is_some() => Err(refusal(
             "shards stay on their initial nodes: for more nodes, restore a backup into a new cluster",
         )),
-        Some(_) if flags.what.lead.is_some() => Err(refusal(
+        Some(_) if flags.change.lead.is_some() => Err(refusal(
             "each shard has its own leader, which cannot be chosen: a node transfers its \
              leaderships when it is stopped",
         )),
