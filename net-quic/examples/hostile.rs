@@ -352,9 +352,9 @@ impl AttackClient {
     async fn send_after_hello(&self, make_packet: fn(usize) -> Vec<u8>) {
         let config = self.config(&self.ca.issue(Role::Client).unwrap(), true);
         let deadline = Instant::now() + ATTACK_DURATION;
-        let run_lane = async |lane: usize| {
+        let run_worker = async |worker_index: usize| {
             let socket = hostile::socket_at(2).unwrap();
-            for attempt in lane.. {
+            for attempt in worker_index.. {
                 if Instant::now() > deadline {
                     break;
                 }
@@ -369,7 +369,7 @@ impl AttackClient {
                 raw_connection.connection.closed().await;
             }
         };
-        futures_util::future::join_all((0..16).map(run_lane)).await;
+        futures_util::future::join_all((0..16).map(run_worker)).await;
     }
 
     /// Starts handshakes on 128 sockets at a time. Half present no certificate, and half go silent
@@ -379,15 +379,15 @@ impl AttackClient {
         let configs =
             [true, false].map(|presents_certificate| self.config(&identity, presents_certificate));
         let deadline = tokio::time::Instant::now() + ATTACK_DURATION;
-        let run_lane = async |lane: usize| {
+        let run_worker = async |worker_index: usize| {
             let socket = hostile::socket_at(2).unwrap();
             loop {
-                if let Some(raw_connection) = self.dial(&socket, &configs[lane % 2]).await {
+                if let Some(raw_connection) = self.dial(&socket, &configs[worker_index % 2]).await {
                     raw_connection.connection.closed().await;
                 }
             }
         };
-        let all_lanes = futures_util::future::join_all((0..128).map(run_lane));
-        let _ = tokio::time::timeout_at(deadline, all_lanes).await;
+        let all_workers = futures_util::future::join_all((0..128).map(run_worker));
+        let _ = tokio::time::timeout_at(deadline, all_workers).await;
     }
 }

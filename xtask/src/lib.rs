@@ -57,7 +57,7 @@ pub fn run_shipped() -> ExitCode {
 #[must_use]
 pub fn run<R: Registry>() -> ExitCode {
     program::embed("cargo xtask", &harness::BenchmarkHarness);
-    let _default_actions = match interrupt::emulate_default_actions() {
+    let _signal_runtime = match interrupt::emulate_default_actions() {
         Ok(runtime) => runtime,
         Err(error) => return exit_status::status(Err(error)),
     };

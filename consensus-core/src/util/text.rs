@@ -7,8 +7,8 @@
 //!
 //! ```
 //! use consensus_core::text::read;
-//! let saved = "\u{feff}name\u{a0}= “n1”  \r\n";
-//! assert_eq!(read(saved.as_bytes())?, "name = \"n1\"\n");
+//! let file_text = "\u{feff}name\u{a0}= “n1”  \r\n";
+//! assert_eq!(read(file_text.as_bytes())?, "name = \"n1\"\n");
 //! # Ok::<(), consensus_core::text::TextError>(())
 //! ```
 
@@ -120,7 +120,8 @@ fn line_number(bytes: &[u8], offset: usize) -> usize {
 #[doc(alias = "normalize_typography")]
 pub fn typed(text: &str) -> String {
     let mut plain_text = String::with_capacity(text.len());
-    let mut open_quote = None;
+    // The ASCII form of the opening quote, and whether the text had that form.
+    let mut open_quote: Option<(char, bool)> = None;
     let mut characters = text.chars().peekable();
     while let Some(character) = characters.next() {
         let quote = match character {
@@ -230,13 +231,13 @@ mod tests {
 
     #[test]
     fn text_between_plain_quotes_is_unchanged() {
-        for (text, replacement) in [
+        for (text, expected_if_changed) in [
             ("a = \"it’s “so” \\\" here\u{a0}too\"", None),
             ("a = 'C:\\’'\nb = ‘x’", Some("a = 'C:\\’'\nb = 'x'")),
             ("„unten“ «dort» “it's”", Some("\"unten\" \"dort\" \"it's\"")),
             ("\"open\n“x”", Some("\"open\n\"x\"")),
         ] {
-            assert_eq!(typed(text), replacement.unwrap_or(text));
+            assert_eq!(typed(text), expected_if_changed.unwrap_or(text));
         }
     }
 }

@@ -119,14 +119,14 @@ impl Inbound<LivenessMessage> for InboundHandler {
 /// A handle to the task that sends and monitors liveness probes.
 #[derive(Clone)]
 pub(super) struct LivenessMonitor {
-    interruptions: mpsc::UnboundedSender<GroupId>,
+    stopped_or_started_groups: mpsc::UnboundedSender<GroupId>,
 }
 
 impl LivenessMonitor {
     /// Exchanges probes with all connected nodes until the endpoint closes.
     pub(super) fn start(endpoint: &Endpoint) -> Self {
         let (event_sender, events) = mpsc::unbounded_channel();
-        let (interruptions_tx, interruptions) = mpsc::unbounded_channel();
+        let (stopped_or_started_groups_tx, stopped_or_started_groups) = mpsc::unbounded_channel();
         let last_seen = LastSeen::default();
         let inbound_handler = InboundHandler {
             last_seen: last_seen.clone(),
@@ -141,27 +141,27 @@ impl LivenessMonitor {
             run(
                 peers,
                 &last_seen,
-                (events, interruptions),
+                (events, stopped_or_started_groups),
                 connection_queries,
                 report_unreachable,
             )
             .await;
         });
         Self {
-            interruptions: interruptions_tx,
+            stopped_or_started_groups: stopped_or_started_groups_tx,
         }
     }
 
     /// Tells the peers that this node's replica of `group` has stopped or started.
     pub(super) fn report_interruption(&self, group: GroupId) {
-        let _ = self.interruptions.send(group);
+        let _ = self.stopped_or_started_groups.send(group);
     }
 }
 
 async fn run(
     mut peers: Peers<LivenessMessage>,
     last_seen: &LastSeen,
-    (mut events, mut interruptions): (
+    (mut events, mut stopped_or_started_groups): (
         mpsc::UnboundedReceiver<PeerEvent>,
         mpsc::UnboundedReceiver<GroupId>,
     ),
@@ -197,9 +197,9 @@ async fn run(
                     report_unreachable(node, group);
                 }
             }
-            Some(group) = interruptions.recv() => {
+            Some(group) = stopped_or_started_groups.recv() => {
                 // Thousands of replicas may start together, so batch their notifications.
-                let more_groups = std::iter::from_fn(|| interruptions.try_recv().ok());
+                let more_groups = std::iter::from_fn(|| stopped_or_started_groups.try_recv().ok());
                 let nodes = connected_nodes();
                 for group in std::iter::once(group).chain(more_groups) {
                     for node in &nodes {

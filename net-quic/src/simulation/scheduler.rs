@@ -30,7 +30,7 @@ pub(super) fn run(simulation: &Simulation, test: Test) -> Outcome<()> {
         let run = || run_processes(&world, &state, simulation.time_limit, test);
         tracing::dispatcher::with_default(&trace::subscriber(), run)
     });
-    let faults = world.finish();
+    let fault_counts = world.finish();
     let mut trace = lock(&state.trace);
     Outcome {
         result,
@@ -38,7 +38,7 @@ pub(super) fn run(simulation: &Simulation, test: Test) -> Outcome<()> {
         trace: trace.lines.take().unwrap_or_default(),
         elapsed: state.elapsed(),
         events: trace.event_count,
-        faults,
+        faults: fault_counts,
     }
 }
 
@@ -72,14 +72,14 @@ fn run_processes(
         }
         let mut exited_machines = Vec::new();
         for (machine, process) in &mut processes {
-            let result = match process.context.is_alive() {
+            let exit_result = match process.context.is_alive() {
                 true => process.tick()?,
                 false => None,
             };
-            if let Some(result) = &result {
-                check_exit(process, result)?;
+            if let Some(exit_result) = &exit_result {
+                check_exit(process, exit_result)?;
             }
-            if result.is_some() || !process.context.is_alive() {
+            if exit_result.is_some() || !process.context.is_alive() {
                 exited_machines.push(*machine);
             }
         }

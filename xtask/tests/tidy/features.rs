@@ -28,8 +28,8 @@ fn feature_gated_items_document_their_feature() {
     let mut checked_count = 0;
     for file in libraries().flat_map(|library| rust_files(&root().join(library).join("src"))) {
         let text = fs::read_to_string(&file).expect("it was found");
-        for (gate, line) in text.lines().zip(text.lines().skip(1)) {
-            let feature = gate.strip_prefix("#[cfg(feature = \"");
+        for (previous_line, line) in text.lines().zip(text.lines().skip(1)) {
+            let feature = previous_line.strip_prefix("#[cfg(feature = \"");
             let feature = feature.and_then(|rest| rest.strip_suffix("\")]"));
             let (Some(feature), Some(line)) = (feature, line.strip_suffix(';')) else {
                 continue;

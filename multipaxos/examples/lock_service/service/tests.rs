@@ -28,7 +28,7 @@ fn tick(service: &mut Service, index: u64, leader_time_ms: u64) {
 }
 
 /// The leases start at the next tick.
-fn service() -> Service {
+fn service_with_waiters() -> Service {
     let mut service = Service::default();
     tick(&mut service, 1, 0);
     let holder_outcome = enqueue(&mut service, 10, 100);
@@ -47,7 +47,7 @@ fn service() -> Service {
 
 #[test]
 fn waiter_that_expires_with_the_holder_is_not_granted_the_lock() {
-    let mut service = service();
+    let mut service = service_with_waiters();
     tick(&mut service, 49, 50);
     tick(&mut service, 50, 150);
     assert_eq!(service.locks["door".as_bytes()].token, 11);
@@ -66,7 +66,7 @@ fn waiter_that_expires_with_the_holder_is_not_granted_the_lock() {
 
 #[test]
 fn renewal_restarts_the_lease() {
-    let mut service = service();
+    let mut service = service_with_waiters();
     tick(&mut service, 50, 50);
     tick(&mut service, 51, 150);
     execute(&mut service, 52, &Operation::Keep { session: 10 });
@@ -201,7 +201,7 @@ proptest! {
 /// The protected resource has seen the tokens issued after the backup, and rejects lower ones.
 #[test]
 fn raise_after_a_restore_yields_tokens_above_all_earlier_ones() {
-    let service = service();
+    let service = service_with_waiters();
     let mut restored_service = Service::default();
     restored_service
         .restore(service.snapshot())
@@ -234,7 +234,7 @@ fn raise_after_a_restore_yields_tokens_above_all_earlier_ones() {
 
 #[test]
 fn everything_survives_a_snapshot() {
-    let mut service = service();
+    let mut service = service_with_waiters();
     tick(&mut service, 49, 50);
     tick(&mut service, 50, 200);
     enqueue(&mut service, 60, 100);

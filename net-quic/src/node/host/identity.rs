@@ -224,13 +224,13 @@ impl ReplicaIdentity {
         // The sender would count this replica as a member whose disk ID it does not know.
         let is_admitted_as_unnamed =
             || admit(None, self.node, &self.claim(), PeerHistory::default()).is_ok();
-        let base_identity =
+        let compact_disk_id =
             CompactIdentity::from_identity(identity(self.own_disk.id(), self.removed_through));
         if receiver == CompactIdentity::UNNAMED {
             return self.own_disk.is_initial() || is_admitted_as_unnamed();
         }
-        receiver.device_hash == base_identity.device_hash
-            && match (receiver.low_bits ^ base_identity.low_bits).cmp(&self.removed_through.0) {
+        receiver.device_hash == compact_disk_id.device_hash
+            && match (receiver.low_bits ^ compact_disk_id.low_bits).cmp(&self.removed_through.0) {
                 Ordering::Less => is_admitted_as_unnamed(),
                 Ordering::Equal => true,
                 Ordering::Greater => false,

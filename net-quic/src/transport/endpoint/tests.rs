@@ -357,11 +357,11 @@ async fn only_nodes_are_sent_the_frames_of_a_claim() {
 #[tokio::test]
 async fn shutdown_waits_for_directory_writes_and_rejects_later_writes() {
     let endpoint = bind(&ClusterCa::generate(CLUSTER).unwrap());
-    let (writers, address) = (
+    let (write_permits, address) = (
         endpoint.directory_write_permits(),
         endpoint.local_address().unwrap(),
     );
-    let write_permit = writers.acquire().await.unwrap();
+    let write_permit = write_permits.acquire().await.unwrap();
     let close_task = tokio::spawn(endpoint.close());
     until("the address is free", || {
         std::net::UdpSocket::bind(address).is_ok()
@@ -370,5 +370,5 @@ async fn shutdown_waits_for_directory_writes_and_rejects_later_writes() {
     assert!(!close_task.is_finished());
     drop(write_permit);
     close_task.await.unwrap();
-    assert!(writers.acquire().await.is_err());
+    assert!(write_permits.acquire().await.is_err());
 }
