@@ -10,6 +10,7 @@ const RELEASED_SOURCE: &str = "
     #[non_exhaustive] pub enum Error { Io }
     pub trait Store { fn get(); }
     pub fn print(run: report::Run) {}
+    #[doc(hidden)] pub fn plant() {}
 ";
 
 fn listing_tool_passes(mode: &str, source: &str, directory: &Path) -> bool {
@@ -62,6 +63,8 @@ fn a_break_fails_and_cannot_be_recorded() {
         ("pub fn print", "fn print"),
         ("run: report::Run", "run: model::Run"),
         ("pub rate: u8", "pub rate: u8, hidden: u8"),
+        ("pub rate: u8", "pub rate: u8, pub cost: u8"),
+        ("pub fn plant", "fn plant"),
         ("Valid", "Valid, Unknown"),
         ("fn get();", "fn get(); fn put();"),
         ("#[derive(Clone)]", ""),
@@ -88,10 +91,11 @@ fn an_addition_passes_once_it_is_recorded() {
 }
 
 #[test]
-fn moves_deprecations_and_parameter_names_change_nothing() {
+fn moves_deprecations_hiding_and_parameter_names_change_nothing() {
     let changes = [
         ("inner", "compat"),
         ("count", "clients"),
+        ("pub mod report", "#[doc(hidden)] pub mod report"),
         ("pub fn print", "#[deprecated] pub fn print"),
     ];
     assert_verdicts_for_each_change("neutral", &changes, &[("check", true)]);
